@@ -48,7 +48,7 @@ impl FailedRepair {
         format!(
             "unfinished: the last repair failed ({}), and the check cannot detect what is missing. To repeat the \
              repair, remove what it created (for a command: the `creates` path). To accept the current state: mgmt \
-             resume '{quoted}' --accept",
+             confirm '{quoted}'",
             self.fault
         )
     }

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use mgmt_host::HostServices;
 use mgmt_host::gates::MountExemption;
+use mgmt_host::system::accounts::shadow::PasswordHash;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::EditedLines;
 use tokio::time::Instant;
@@ -82,6 +83,8 @@ pub struct ResourceRelations {
     pub uses: Vec<PathBuf>,
     /// The home directory of the user that it provides.
     pub home: Option<PathBuf>,
+    /// What it declares about the login of the user that it provides.
+    pub login: Option<Box<DeclaredLogin>>,
     /// The only users that may want the group which it provides.
     pub only_members: Option<Box<[DependencyKey]>>,
     /// What it provides to the resources that want it.
@@ -104,6 +107,39 @@ pub struct ResourceRelations {
     pub needs_mesh: bool,
     /// The map in which it keeps an entry that lives only while the host is healthy.
     pub health_map: Option<Box<str>>,
+}
+
+/// The properties of an account that decide whether it can log in, apart from its groups and keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct DeclaredLogin {
+    pub user: String,
+    pub shell: Option<PathBuf>,
+    /// By name or number.
+    pub primary_group: Option<String>,
+    pub password: Option<PasswordState>,
+    /// The day on which the account expires, counted from 1970-01-01.
+    pub expiry_day: Option<i64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum PasswordState {
+    Usable,
+    /// No password matches.
+    Unusable,
+    /// The same, and without PAM, sshd refuses keys too.
+    Locked,
+}
+
+impl PasswordState {
+    pub fn of(hash: &PasswordHash) -> Self {
+        if hash.is_usable() {
+            Self::Usable
+        } else if hash.is_locked() {
+            Self::Locked
+        } else {
+            Self::Unusable
+        }
+    }
 }
 
 /// What orders a resource that removes or stops something. It comes before the removal of all that it wants or releases.
@@ -181,12 +217,12 @@ impl ResourceRelations {
             also_writes, writes_into, mount_exemption, has_check, edits, exclusive_name, closed_to_exports, keeps,
             purges, copies_from, manages_members, replaces_directory, shares_directory, decides_member_attributes,
             links_to, uses, home, only_members, provides, wants, teardown, package, unread_environment, ticks,
-            needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies, tool_paths,
+            needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies, tool_paths, login,
         } = self;
         (has_unknown_objects, only_polled, owns, also_owns, also_writes).hash(state);
         (writes_into, tool_paths, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
         (keeps, purges, copies_from, keeps_edited_copies, manages_members, replaces_directory).hash(state);
-        (shares_directory, decides_member_attributes, links_to, uses, home).hash(state);
+        (shares_directory, decides_member_attributes, links_to, uses, home, login).hash(state);
         (only_members, provides, wants, teardown, unread_environment).hash(state);
         (ticks, needs_refresh, acts_later, needs_mesh, health_map).hash(state);
         (owned_state.as_ref().map(|it| it.entry_type), writes.is_some(), edits.is_some()).hash(state);

@@ -1,14 +1,23 @@
 //! `mgmt apply SITE --agent`: a command hands a copy of a site to the agent of its own host.
 //!
 //! The exchange uses one connection. The command sends a [`SiteOffer`], and the agent answers with a directory to fill.
-//! The command copies the site there, plans the copy, and sends an empty line. Only then does the agent switch. It
-//! reports events until nothing is left to do. If the connection ends before that line, the agent discards the copy.
+//! The command copies the site there, plans the copy, and sends the [`ApplyTerms`] as one line. Only then does the agent
+//! switch. If the connection ends before that line, the agent discards the copy.
+//!
+//! From then on, the agent verifies the change and owns every deadline. The command only shows events and progress, and
+//! relays the operator's answers, so it may disconnect at any time.
 
 pub(crate) mod admission;
+pub(crate) mod applies;
 pub mod copy;
+pub mod history;
 pub(crate) mod installed_site;
+pub mod open_apply;
 pub(crate) mod site_directory;
+pub(crate) mod site_policy;
 pub(crate) mod steps;
+pub mod store;
+pub mod terms;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,8 +25,14 @@ use std::time::Duration;
 use mgmt_base::event_log::EventRecord;
 use serde::{Deserialize, Serialize};
 
+use crate::change::machine::FailureDecision;
 use crate::prune::Operator;
 use crate::run_result::RunResult;
+use history::{ApplyHistory, ApplyOutcome};
+pub use installed_site::have_same_contents;
+use open_apply::ApplyProgress;
+#[cfg(doc)]
+use terms::ApplyTerms;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -25,6 +40,20 @@ pub enum HandoverRequest {
     Offer(SiteOffer, ResultWait),
     /// Continues the report after the site has made the agent restart.
     Follow(ResultWait),
+    /// Yields [`HandoverReply::History`].
+    History,
+    /// Answers "Roll back?", or rolls back an open change early. Yields [`HandoverReply::Accepted`].
+    Decide {
+        serial: u64,
+        decision: FailureDecision,
+        by: String,
+    },
+    /// Reports a login over an SSH connection that was opened this long after the boot. Yields
+    /// [`HandoverReply::Accepted`].
+    ConfirmLogin {
+        by: String,
+        connected_at: Duration,
+    },
 }
 
 /// A site that is about to be copied.
@@ -40,6 +69,9 @@ pub struct SiteOffer {
     pub name: Option<String>,
     /// Whose access pruning must not end.
     pub operator: Operator,
+    /// For `mgmt rollback`: the number of the kept version that is copied.
+    #[serde(default)]
+    pub restores: Option<u64>,
 }
 
 /// Who waits for the result, and for how long.
@@ -48,6 +80,12 @@ pub struct ResultWait {
     /// The name for the history.
     pub by: String,
     pub limit: Option<Duration>,
+    /// Whether the command can read the replies about verification. One of 0.3.0 cannot.
+    #[serde(default)]
+    pub wants_progress: bool,
+    /// The apply to follow, once the agent has installed the site. The default is the latest.
+    #[serde(default)]
+    pub serial: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -57,12 +95,20 @@ pub enum HandoverReply {
     Restarting,
     Ready(CopyDestination),
     Installed {
-        /// Where the previous site is now, if it may hold work that exists nowhere else.
+        /// Only from an agent of 0.3.0: see [`ApplyOutcome::kept`].
         kept: Option<PathBuf>,
+        /// See [`ApplyHistory::serial`].
+        #[serde(default)]
+        serial: Option<u64>,
     },
     Event(EventRecord),
     /// The resources that take long.
     Working(String),
+    Progress(ApplyProgress),
+    /// Comes right before [`Self::Finished`], unless the command's time limit ended the wait.
+    Outcome(Box<ApplyOutcome>),
+    History(Box<ApplyHistory>),
+    Accepted,
     Finished {
         result: RunResult,
         /// What stays wrong, unless it is the failure of a resource. Those have events.
@@ -79,4 +125,13 @@ pub struct CopyDestination {
     pub site: PathBuf,
     /// The paths within `site` that the running graph manages, relative to it. Parents come first.
     pub managed: Vec<PathBuf>,
+    /// `None` from an agent of 0.3.0, which neither verifies nor rolls back.
+    #[serde(default)]
+    pub history: Option<Box<ApplyHistory>>,
+    /// The graph that runs now, if it is within `site`.
+    #[serde(default)]
+    pub running_graph: Option<PathBuf>,
+    /// The files within `site` that were edited or added since mgmt installed it, relative to it.
+    #[serde(default)]
+    pub hand_edits: Vec<PathBuf>,
 }

@@ -3,6 +3,7 @@
 //! It must not know the command line.
 
 pub mod action;
+pub mod change;
 pub mod content_hash;
 pub mod deploy;
 pub mod exchange;

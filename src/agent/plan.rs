@@ -47,6 +47,19 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The resources that an apply would try to change, or may change, in the order of their numbers.
+    pub fn changing<'g>(&self, graph: &'g Graph) -> Vec<&'g Id> {
+        let is_changing = |number: &usize| {
+            let result = self.provisional.get(number).map_or(&self.results[*number], |it| &it.result);
+            match result {
+                PlannedResult::WouldChange { noop, .. } => !noop,
+                PlannedResult::Unknown { .. } | PlannedResult::WouldFail { .. } => true,
+                PlannedResult::Ok | PlannedResult::Deferred(_) => false,
+            }
+        };
+        (0..self.results.len()).filter(is_changing).map(|number| &graph.vertices()[number].id).collect()
+    }
+
     /// The number of vertices with each answer. Answers other than `ok` are left out if no vertex has them.
     pub fn counts(&self) -> Vec<(PlanAnswer, usize)> {
         let answers = [PlanAnswer::WouldChange, PlanAnswer::Unknown, PlanAnswer::WouldFail, PlanAnswer::Ok];

@@ -3,6 +3,7 @@
 //! The ledger records the things that graphs have described. `decide` compares it with a new graph, and `removals` adds
 //! ordinary resources to that graph. Runs and plans share both. Must not know any kind, nor print.
 
+mod access_review;
 mod advice;
 mod answer;
 mod creation_probe;
@@ -20,6 +21,7 @@ mod secrets;
 mod site_folder;
 mod update;
 
+pub use access_review::{AccessChanges, AccessReview};
 pub use answer::PruneAnswer;
 pub use decide::{Occasion, Operator, Runner};
 pub use described::{PruneInput, PruneOptions};

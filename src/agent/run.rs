@@ -3,6 +3,8 @@
 //! Its loop owns the run. Signals, edits of the graph file, convergence and the time limit are all handled there. This
 //! module must not know how a resource, the engine or the socket works.
 
+mod agent_conflicts;
+mod changes;
 mod control_handler;
 mod deploys;
 mod engine_start;
@@ -30,6 +32,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_engine::graph::diff::{GraphDiff, VertexDiff};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -51,6 +54,7 @@ use mgmt_site::assemble::GraphExchange;
 use mgmt_site::assemble::{GraphSite, PartSummary};
 
 use crate::exchange::{ExchangeReport, ExchangeState, semaphores};
+use crate::handover::applies::LocalApplies;
 use crate::handover::steps::{HandoverStep, Handovers};
 use crate::prune::{LedgerFile, Pruner, RemnantList};
 use crate::run::site_watch::SiteWatch;
@@ -69,7 +73,7 @@ use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
 use exchange::AgentExchange;
 use file_watches::wait_for_earlier_events;
-use loading::{GraphCause, LoadedGraph};
+use loading::{GraphCause, LoadedGraph, at_source};
 use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
 use signals::{ProcessSignals, SignalRequest};
@@ -157,6 +161,8 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let pruner = Pruner::open(LedgerFile::in_directory(&settings.host_directory), host, settings.timer_divisor);
     let site_watch = SiteWatch::new(host);
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
+    // A rollback may change which graph the settings select.
+    let applies = runtime.block_on(LocalApplies::open(&mut settings, host))?;
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
@@ -173,6 +179,9 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         first_load.load_when_complete(&mut site)
     });
     let graph = graph.transpose()?;
+    if let Some(graph) = &graph {
+        runtime.block_on(agent_conflicts::refuse_conflicts(graph, &settings))?;
+    }
     let fixed_rules = FixedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(
@@ -181,7 +190,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
             Arc::clone(host),
             program_start,
             exchange_state,
-            deploys,
+            (deploys, applies),
             pruner,
         )?;
         agent.upgrade = upgrade;
@@ -202,6 +211,8 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
             None => agent.start_service().await?,
         }
         agent.deploy_tasks = agent.control.start_deploy_tasks();
+        agent.deploy_tasks.spawn(changes::run_applies(Arc::clone(&agent.control)));
+        agent.deploy_tasks.spawn(close_new_graph_windows(Arc::clone(&agent.control)));
         agent.ask_guards_regularly();
         agent.probe_remnants_regularly();
         agent.reboot_on_request();
@@ -270,7 +281,7 @@ impl Agent {
         host: Arc<HostServices>,
         program_start: Instant,
         exchange_state: ExchangeState,
-        (deploys, site_switches): (HostDeploys, mpsc::Receiver<SiteSwitchRequest>),
+        ((deploys, site_switches), applies): ((HostDeploys, mpsc::Receiver<SiteSwitchRequest>), LocalApplies),
         pruner: Pruner,
     ) -> Result<Self, Failure> {
         let runtime = &Handle::current();
@@ -288,7 +299,7 @@ impl Agent {
             &refresh_file,
             Arc::clone(&exchange_report),
             mesh_control,
-            (deploys, Handovers::new(steps)),
+            (deploys, Handovers::new(steps), applies),
             pruner,
         )?;
         let engine = Arc::clone(&control.engine);
@@ -338,7 +349,9 @@ impl Agent {
     fn apply_graph(&mut self, loaded: LoadedGraph) {
         let LoadedGraph { cause, graph, exchange, exports_version, declares_name, problems, .. } = loaded;
         self.site_watch.guard_sources((&graph, &loaded.relations), &self.site, &self.settings);
-        let places = loaded.places.into_iter().chain(std::iter::repeat_with(|| REMOVAL_PLACE.to_owned()));
+        let source = self.control.applies.source_of(|| self.site.paths());
+        let places = loaded.places.into_iter().map(|place| at_source(place, source.as_ref()));
+        let places = places.chain(std::iter::repeat_with(|| REMOVAL_PLACE.to_owned()));
         let mut index = HostIndex::new(&graph, loaded.relations.into_iter().zip(places), &exchange);
         index.rules = loaded.rules;
         let part = loaded.part.as_ref().map(|part| part.cut_from(&graph));
@@ -346,7 +359,7 @@ impl Agent {
         self.has_graph = true;
         self.notify_ready();
         self.exchange.set_problems(&problems);
-        self.control.set_graph_warnings(&problems);
+        self.control.set_graph_warnings(&problems, source.as_ref());
         self.share(exchange, cause);
         let pending_refreshes = self.announce_graph(cause, declares_name.then(|| graph.name()), &graph, part.as_ref());
         let inheritance = self.fixed_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
@@ -394,10 +407,13 @@ impl Agent {
         pending_refreshes
     }
 
-    fn note_new_graph(&self, cause: GraphCause, difference: &mgmt_engine::graph::diff::GraphDiff) {
+    fn note_new_graph(&self, cause: GraphCause, difference: &GraphDiff) {
         self.control.guards.graph_changed.notify_one();
         let (kept, replaced) = (difference.kept(), difference.replaced());
         let (added, removed) = (difference.added(), difference.removed());
+        if cause == GraphCause::FileRead && kept + replaced > 0 {
+            self.open_new_graph_window(difference);
+        }
         if cause == GraphCause::InputsChanged {
             tracing::debug!("graph updated: {} new or changed, {removed} removed", added + replaced);
         } else if kept + removed + replaced > 0 {
@@ -405,6 +421,20 @@ impl Agent {
                 "graph replaced: {kept} kept, {replaced} changed, {added} new, {removed} no longer in the graph"
             );
         }
+    }
+
+    fn open_new_graph_window(&self, difference: &GraphDiff) {
+        let graph = self.engine.graph();
+        let records = &self.control.records;
+        let mut expected = self.site_watch.sources.readers();
+        // A switch pauses the graph, and the engine forgets meanwhile why it checked a resource.
+        if records.is_switching.load(std::sync::atomic::Ordering::Relaxed) {
+            let vertices = graph.vertices().iter().zip(&difference.vertices);
+            let changed = vertices.filter(|(_, diff)| !matches!(diff, VertexDiff::Kept(_)));
+            expected.extend(changed.map(|(vertex, _)| vertex.id.clone()));
+        }
+        records.new_graph.open(graph, expected);
+        records.new_graph.opened.notify_one();
     }
 
     /// `None` unless the graph is that of a deployed version.
@@ -620,6 +650,19 @@ impl Agent {
             self.settings.progress.show(&snapshot);
         } else if let Some(text) = crate::progress::progress_text(&snapshot, crate::progress::PROGRESS_LOG_INTERVAL) {
             tracing::info!("still running: {text}");
+        }
+    }
+}
+
+/// Once a new graph has nothing left to do, further differences are drift.
+async fn close_new_graph_windows(control: Arc<AgentControlHandler>) {
+    loop {
+        control.records.new_graph.opened.notified().await;
+        control.wait_until_idle().await;
+        control.engine.flush();
+        // An apply closes the window itself, because it also ends pauses.
+        if control.applies.open_apply().is_none_or(|open| open.applied.is_some()) {
+            control.records.new_graph.close();
         }
     }
 }

@@ -126,7 +126,7 @@ impl UpgradeHold {
     }
 }
 
-/// What `status` shows of a hold, and `resume --accept` accepts.
+/// What `status` shows of a hold, and `mgmt confirm` accepts.
 struct GraphHold {
     guard: RemovalGuard,
     graph: String,

@@ -225,6 +225,13 @@ impl ControlConnection {
         self.reader.fill_buf().await.is_ok_and(|sent| !sent.is_empty())
     }
 
+    /// Reads one more line from the client. `None` if it disconnects before the end of the line.
+    pub async fn read_line(&mut self) -> Option<String> {
+        let mut line = String::new();
+        (&mut self.reader).take(CONTROL_REQUEST_BYTES_MAX).read_line(&mut line).await.ok()?;
+        line.ends_with('\n').then_some(line)
+    }
+
     /// Returns the underlying connection, for another runtime and another protocol, and the data already read after the
     /// request.
     ///

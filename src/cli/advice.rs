@@ -13,9 +13,9 @@ use crate::cli::args::topics::TopicParser;
 /// What to do for commands of other tools.
 const COMMANDS: [(&[&str], &str); 14] = [
     (
-        &["restore", "rollback", "revert"],
-        "`mgmt deploy rollback NUMBER` redeploys an earlier version, `mgmt deploy back` aborts and reverts an \
-         incomplete deploy, and `mgmt undo PATH` restores one file",
+        &["restore", "revert"],
+        "`mgmt rollback` returns this host to an earlier site, `mgmt deploy rollback NUMBER` redeploys an earlier \
+         version, and `mgmt undo PATH` restores one file",
     ),
     (
         &["start", "daemon", "watch", "serve"],
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn a_tip_fits_the_command() {
         for (line, expected) in [
-            ("rollback", "`mgmt deploy rollback NUMBER`"),
+            ("revert", "`mgmt deploy rollback NUMBER`"),
             ("apply site --check", "`mgmt plan FILE`"),
             ("--color never deploy site --dry-run", "`mgmt deploy DIR --plan`"),
             ("vault", "`mgmt secret edit FILE`"),

@@ -6,8 +6,10 @@ pub(super) mod obey;
 pub(super) mod on;
 mod status;
 
-use mgmt_agent::deploy::host::rescue::RescuedService;
+use mgmt_agent::change::rescue::{RescuedChange as _, RescuedService};
+use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::signed::command::DeployDecision;
+use mgmt_agent::handover::store::ApplyStore;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_fleet::deploy::session::SiteSession;
@@ -52,7 +54,15 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
                 unit: unit.clone(),
                 program: program.clone(),
             };
-            mgmt_agent::run::runtime()?.block_on(Box::pin(service.rescue())).map(|()| Exit::Done)
+            let applies = ApplyStore::new(&service.host_dir.path());
+            let deploys = DeployDirectory::new(&service.host_dir.path());
+            let rescue = async {
+                match applies.is_open() {
+                    Ok(true) => service.rescue(&applies).await,
+                    _ => service.rescue(&deploys).await,
+                }
+            };
+            mgmt_agent::run::runtime()?.block_on(Box::pin(rescue)).map(|()| Exit::Done)
         }
     }
 }

@@ -8,9 +8,10 @@ use mgmt_base::host_name;
 const HOSTS_NAMED_MAX: usize = 4;
 
 /// The commands that `mgmt on` carries, apart from `resume --accept`.
-const CARRIED: [&str; 3] = ["recheck", "prune", "plan"];
+const CARRIED: [&str; 4] = ["confirm", "recheck", "prune", "plan"];
 /// The commands that only work on the host. All others, such as `mgmt deploy`, work anywhere as they are.
-const LOCAL: [&str; 8] = ["resume", "pause", "undo", "obey", "join", "logs", "cluster leave", "cluster init"];
+const LOCAL: [&str; 9] =
+    ["rollback", "resume", "pause", "undo", "obey", "join", "logs", "cluster leave", "cluster init"];
 
 /// `hosts` have given this advice, and obey a site. A command counts if it follows a backquote or a colon. The text may
 /// have been folded.
@@ -32,7 +33,9 @@ pub fn remote_form(text: &str, hosts: &[&str]) -> String {
 
 /// The advice about remnants of a host that is reached over SSH. Run as it is, it would change the operator's machine.
 pub fn ssh_form(text: &str) -> String {
-    text.replace("`mgmt prune", "`mgmt prune --ssh HOSTS").replace("`mgmt undo ", "`ssh HOST sudo mgmt undo ")
+    text.replace("`mgmt confirm`", "`mgmt prune`")
+        .replace("`mgmt prune", "`mgmt prune --ssh HOSTS")
+        .replace("`mgmt undo ", "`ssh HOST sudo mgmt undo ")
 }
 
 /// What replaces `mgmt` in front of this text.

@@ -14,7 +14,11 @@ fn an_outage_creates_no_local_account_without_confirmation() {
     // Any lookup counts as having seen the account.
     host.expect_apply("file: [{path: /srv/a, content: a, owner: dora, group: staffers}]", 0, &[]);
     host.sh("systemctl stop slapd");
-    host.expect_apply("user: [{name: dora}]", 1, &["user dora was in a directory service", "'user[dora]' --accept"]);
+    host.expect_apply(
+        "user: [{name: dora}]",
+        1,
+        &["user dora was in a directory service", "mgmt confirm 'user[dora]'"],
+    );
     host.expect_apply("user: [{name: staffers}]", 1, &["group staffers was in a directory service"]);
     host.expect_apply(accounts, 1, &["group staffers was in a directory service"]);
     assert!(host.shell("mgmt resume --accept --yes").contains("nothing to accept"));

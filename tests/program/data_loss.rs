@@ -5,7 +5,7 @@ use mgmt_testkit::wait::wait_until;
 use crate::script_kinds::site_with_flags;
 use crate::site::{SiteDirectory, assert_has};
 
-const WARNING: [&str; 3] = ["was found missing at 20", "mgmt pause 'flag[db]'", "mgmt resume 'flag[db]' --accept"];
+const WARNING: [&str; 3] = ["was found missing at 20", "mgmt pause 'flag[db]'", "mgmt confirm 'flag[db]'"];
 
 /// The object is the file `db`. The files `down` and `broken` make `get` and `set` fail.
 fn site_with_data() -> SiteDirectory {

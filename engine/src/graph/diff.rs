@@ -1,5 +1,8 @@
 //! Compares two graphs: which vertices are kept, replaced, added or removed.
 
+use std::collections::BTreeSet;
+
+use crate::Id;
 use crate::graph::Graph;
 
 /// How a vertex of the new graph relates to the old graph.
@@ -71,4 +74,14 @@ pub fn diff_graphs(old: &Graph, new: &Graph) -> GraphDiff {
     let removed_vertices =
         is_kept.iter().enumerate().filter(|(_, is_kept)| !**is_kept).map(|(number, _)| number).collect();
     GraphDiff { vertices, removed_vertices }
+}
+
+/// The vertices of `new` that are added or declared differently.
+pub fn changed_declarations(old: &Graph, new: &Graph) -> BTreeSet<Id> {
+    // The stand-ins of two declarations that wait for the same value are equal.
+    let is_same = |number: usize, declaration| old.vertices()[number].declaration == declaration;
+    let vertices = new.vertices().iter().zip(diff_graphs(old, new).vertices);
+    let changed =
+        vertices.filter(|(vertex, diff)| !matches!(diff, VertexDiff::Kept(it) if is_same(*it, vertex.declaration)));
+    changed.map(|(vertex, _)| vertex.id.clone()).collect()
 }

@@ -45,6 +45,7 @@ pub struct Safeguards {
     paused_paths: Mutex<Vec<PathBuf>>,
     is_restart_due: AtomicBool,
     repeats_no_commands: AtomicBool,
+    is_verifying: AtomicBool,
 }
 
 impl Safeguards {
@@ -65,6 +66,7 @@ impl Safeguards {
             paused_paths: Mutex::default(),
             is_restart_due: AtomicBool::default(),
             repeats_no_commands: AtomicBool::default(),
+            is_verifying: AtomicBool::default(),
         }
     }
 
@@ -102,6 +104,16 @@ impl Safeguards {
     /// See [`Safeguards::set_repeats_no_commands`].
     pub fn repeats_no_commands(&self) -> bool {
         self.repeats_no_commands.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether `mgmt apply --agent` is waiting for a verdict. A service then has to prove that it keeps running.
+    pub fn set_verifying(&self, is_on: bool) {
+        self.is_verifying.store(is_on, Ordering::Relaxed);
+    }
+
+    /// See [`Safeguards::set_verifying`].
+    pub fn is_verifying(&self) -> bool {
+        self.is_verifying.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_restart_due(&self) -> bool {

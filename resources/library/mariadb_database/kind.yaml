@@ -9,7 +9,7 @@ notes: |
   revoke the grants on it.
 
   If someone drops a declared database, mgmt recreates it empty, and warns until you confirm with
-  `mgmt resume 'mariadb_database[NAME]' --accept`. To restore a backup, first run
+  `mgmt confirm 'mariadb_database[NAME]'`. To restore a backup, first run
   `mgmt pause 'mariadb_database[NAME]'`, so that mgmt does not recreate the database while the dump replaces it.
 
   On a replica, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and replicas can share a

@@ -7,7 +7,7 @@ notes: |
   Only `state: absent` drops a database, and dropping fails while a client is connected. Extensions are never dropped.
 
   If someone drops a declared database, mgmt recreates it empty, and warns until you confirm with
-  `mgmt resume 'postgresql_database[NAME]' --accept`. To restore a backup, first run
+  `mgmt confirm 'postgresql_database[NAME]'`. To restore a backup, first run
   `mgmt pause 'postgresql_database[NAME]'`, so that mgmt does not recreate the database while `pg_restore` replaces it.
 
   On a standby, mgmt writes nothing and reports drift as a non-blocking warning, so the primary and standbys can share a

@@ -64,7 +64,7 @@ mgmt never removes the root group or a user's primary group.
 
 A group that getent finds only in a directory service, such as LDAP, counts as existing, but is never changed or
 removed. If the directory later stops returning the group, mgmt does not create a local group: the agent waits, and
-`mgmt apply` fails. To create the group locally, run `mgmt resume 'group[NAME]' --accept`.",
+`mgmt apply` fails. To create the group locally, run `mgmt confirm 'group[NAME]'`.",
     watches: "\
 Watches /etc/group and /etc/passwd, and with `only_members` /etc/gshadow. Notifying this resource has no effect.",
     undo: "",

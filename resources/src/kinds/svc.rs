@@ -9,6 +9,7 @@ mod history;
 mod init_script;
 mod lost_process;
 pub mod name;
+mod nginx;
 pub(crate) mod objects;
 mod refresh_command;
 mod repair;
@@ -125,13 +126,16 @@ stop, mgmt keeps its files.
 
 ## Limits
 
+nginx can reject a reload although systemd reports success, for example if a port is in use. mgmt therefore waits for a
+new worker process, and fails the resource if none starts. For other services, mgmt relies on systemd's result.
+
 mgmt postpones service repairs and refreshes while a package manager runs or the host shuts down. The resource fails
 unless systemd is the host's init system.",
     watches: "\
 Watches the unit's state, file and drop-ins, and the links that enable it. If the connection to systemd is lost, mgmt
 warns, and rechecks all units after reconnecting. A refresh reloads or restarts the unit.",
     undo: "\
-A rollback restores whether the unit is running, enabled or masked. If the deploy refreshed the unit, the rollback
+A rollback restores whether the unit is running, enabled or masked. If the change refreshed the unit, the rollback
 reloads or restarts it with the restored files.",
     example: "\
 resources:

@@ -1,4 +1,4 @@
-//! What waits for `mgmt resume --accept`: held removals, changes that an upgrade holds, unfinished repairs, and objects
+//! What waits for `mgmt confirm`: held removals, changes that an upgrade holds, unfinished repairs, and objects
 //! that were recreated without their data.
 
 use std::collections::BTreeSet;
@@ -19,8 +19,8 @@ use crate::service::selector::ResourceSelector;
 use crate::service::unfinished::{StoredFailure, UnfinishedFile};
 
 /// For a request that matches no hold.
-pub const NOTHING_TO_ACCEPT: &str = "nothing to accept: no held removal matches, and no unfinished or recreated \
-    resource was specified; `mgmt status` lists them. To end a pause, omit --accept";
+pub const NOTHING_TO_ACCEPT: &str = "nothing to confirm: no held removal matches, and no unfinished or recreated \
+    resource was specified; `mgmt status` lists them";
 
 /// One thing that waits for confirmation.
 #[derive(Debug, Clone, PartialEq)]

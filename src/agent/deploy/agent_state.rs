@@ -26,10 +26,11 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
+use crate::change::machine::HostStep;
+use crate::change::rescue::RescuedService;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::host::directory::{DeployDirectory, RESTORE_POINT};
-use crate::deploy::host::machine::{DeployAction, DeployMachine};
-use crate::deploy::host::rescue::RescuedService;
+use crate::deploy::host::machine::DeployMachine;
 use crate::deploy::host::state::{HostDeployState, StateChange};
 use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
 use crate::deploy::signed::manifest::BundleId;
@@ -160,7 +161,7 @@ impl HostDeploys {
         self.save(&StateChange::CountStart)?;
         let state = self.state();
         match DeployMachine::before_start(&state) {
-            Some(DeployAction::Restore) => {
+            Some(HostStep::Restore) => {
                 let pauses = PauseFile::in_directory(&settings.host_directory).in_force().unwrap_or_default();
                 self.restore(&pauses).await?;
                 host.safety.set_repeats_no_commands(self.state().trusts_earlier_commands());

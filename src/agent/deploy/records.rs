@@ -44,10 +44,8 @@ use super::signed::text::{Signed, SignedText};
 use super::signed::trust::SiteTrust;
 use crate::content_hash::ContentHash;
 
-pub use sentences::{RollbackReason, VerificationWait};
-
-/// A report lists unverified resources up to this many bytes, and only counts the rest.
-const UNVERIFIED_BYTES_MAX: usize = 1 << 10;
+pub use crate::change::notes::{LoginState, Unverified, VerificationNotes, VerificationWait};
+pub use sentences::RollbackReason;
 
 /// The state of a rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,40 +134,6 @@ impl LoginTerms {
     }
 }
 
-/// The progress of the SSH login test on one host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum LoginState {
-    /// Verification cannot pass until the login is tested.
-    Expected,
-    /// Verification is waiting only for the login test.
-    Due,
-    /// A new login succeeded after the change.
-    Works,
-    /// A login succeeded before the change, but failed after it. The host rolls back.
-    Lost,
-    /// `mgmt deploy` exited before it tested the login.
-    #[serde(other)]
-    Untested,
-}
-
-/// What a verification is waiting for, and its findings other than pass or fail. Older hosts send no notes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct VerificationNotes {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub awaits: Option<VerificationWait>,
-    /// `None` if `mgmt deploy` was not logged in to the host when verification began.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub login: Option<LoginState>,
-    /// The mesh's UDP port, if it accepted new connections before the change but not after it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub closed_mesh_port: Option<u16>,
-    /// A resource that changes sshd's configuration without notifying sshd. A login proves nothing about that change.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub unloaded_sshd_config: Option<String>,
-}
-
 /// The leader's permission for one host to apply a version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPermit {
@@ -235,34 +199,6 @@ pub struct OfferReport {
     pub unverified: Unverified,
     #[serde(flatten)]
     pub notes: VerificationNotes,
-}
-
-/// The resources that run only after verification has passed, such as those with a closed maintenance window. Their
-/// failure cannot cause a rollback. Older hosts list none.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Unverified {
-    /// The first of the resources, up to a size limit.
-    #[serde(rename = "untried", skip_serializing_if = "Vec::is_empty")]
-    pub names: Vec<String>,
-    /// The number of further resources.
-    #[serde(rename = "more_untried", skip_serializing_if = "Option::is_none")]
-    pub more: Option<usize>,
-}
-
-impl<'n> FromIterator<&'n String> for Unverified {
-    fn from_iter<I: IntoIterator<Item = &'n String>>(all: I) -> Self {
-        let (mut unverified, mut bytes) = (Self::default(), 0);
-        for name in all {
-            if bytes < UNVERIFIED_BYTES_MAX {
-                unverified.names.push(mgmt_mesh::messages::printable(name));
-            } else {
-                *unverified.more.get_or_insert(0) += 1;
-            }
-            bytes += name.len();
-        }
-        unverified
-    }
 }
 
 impl OfferReport {

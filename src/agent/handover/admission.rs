@@ -119,6 +119,7 @@ mod tests {
             graph: "graph.yaml".into(),
             name: Some("web".to_owned()),
             operator: Operator::default(),
+            restores: None,
         };
         let mut present = PresentGraph {
             obeyed: None,

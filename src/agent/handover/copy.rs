@@ -79,6 +79,7 @@ impl SiteOrigin {
             graph: self.relative_graph().to_owned(),
             name: prune_name(&self.graph),
             operator,
+            restores: None,
         })
     }
 

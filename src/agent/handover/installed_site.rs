@@ -16,18 +16,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::content_hash::ContentHash;
 
+const OVERLAYFS_MAGIC: rustix::fs::FsWord = 0x794c_7630;
+
 /// Tells a directory from a copy of it. A rename changes neither field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct DirectoryId {
+pub(crate) struct DirectoryId {
     inode: u64,
     /// Inode numbers are reused. `None` if the file system has no creation times.
     created: Option<SystemTime>,
 }
 
 impl DirectoryId {
-    fn of(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn of(directory: &Path) -> io::Result<Self> {
         let metadata = directory.symlink_metadata()?;
         Ok(Self { inode: metadata.ino(), created: metadata.created().ok() })
+    }
+
+    pub(crate) fn is_at(self, path: &Path) -> bool {
+        // overlayfs may number a directory differently after each mount.
+        let is_on_overlay = || rustix::fs::statfs(path).is_ok_and(|disk| disk.f_type == OVERLAYFS_MAGIC);
+        Self::of(path).is_ok_and(|found| {
+            found == self || (found.created.is_some() && found.created == self.created && is_on_overlay())
+        })
     }
 }
 
@@ -60,18 +70,36 @@ fn path_hash(path: &Path) -> ContentHash {
     ContentHash::of(path.as_os_str().as_encoded_bytes())
 }
 
-/// Everything below `top`, by relative path. Follows no symlink.
-fn entries_below(top: &Path) -> io::Result<Vec<(PathBuf, EntryContents)>> {
+/// Whether a path was created or changed after a moment, in milliseconds since 1970.
+pub(crate) fn has_changed_since(path: &Path, moment_ms: u64) -> bool {
+    let changed_ms = |entry: std::fs::Metadata| (entry.ctime() * 1000 + entry.ctime_nsec() / 1_000_000).unsigned_abs();
+    path.symlink_metadata().map_or(true, |entry| changed_ms(entry) > moment_ms)
+}
+
+/// The chosen entries below `top`, by relative path. Follows no symlink.
+fn entries_below(top: &Path, is_chosen: impl Fn(&Path) -> bool) -> io::Result<Vec<(PathBuf, EntryContents)>> {
     let mut entries = Vec::new();
     let mut unread = paths_in(top)?;
     while let Some(path) = unread.pop() {
-        let contents = EntryContents::of(&path)?;
-        if contents == EntryContents::Directory {
+        if path.symlink_metadata()?.is_dir() {
             unread.extend(paths_in(&path)?);
         }
-        entries.push((path.strip_prefix(top).expect("the walk stays below the top").to_owned(), contents));
+        if is_chosen(&path) {
+            let relative = path.strip_prefix(top).expect("the walk stays below the top");
+            entries.push((relative.to_owned(), EntryContents::of(&path)?));
+        }
     }
     Ok(entries)
+}
+
+/// Whether two files or trees have the same contents. False if one of them cannot be read.
+pub fn have_same_contents(one: &Path, other: &Path) -> bool {
+    let read = |top: &Path| -> io::Result<_> {
+        let contents = EntryContents::of(top)?;
+        let members = if contents == EntryContents::Directory { entries_below(top, |_| true)? } else { Vec::new() };
+        Ok((contents, BTreeMap::from_iter(members)))
+    };
+    read(one).ok().zip(read(other).ok()).is_some_and(|(one, other)| one == other)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,21 +117,50 @@ impl InstalledSite {
     }
 
     pub(crate) fn of(copy: &Path) -> io::Result<Self> {
-        let entries = entries_below(copy)?.into_iter().map(|(path, contents)| (path_hash(&path), contents)).collect();
-        Ok(Self { directory: DirectoryId::of(copy)?, entries })
+        let entries = entries_below(copy, |_| true)?.into_iter().map(|(path, contents)| (path_hash(&path), contents));
+        Ok(Self { directory: DirectoryId::of(copy)?, entries: entries.collect() })
+    }
+
+    /// The record of the directory at this path, if mgmt installed it.
+    pub(crate) fn find(directory: &Path, state_directory: &Path) -> Option<Self> {
+        Self::file(state_directory).load_or_warn()?.into_iter().find(|record| record.is_at(directory))
+    }
+
+    pub(crate) const fn directory(&self) -> DirectoryId {
+        self.directory
+    }
+
+    /// Equal for two copies of the same files.
+    pub(crate) fn hash(&self) -> ContentHash {
+        ContentHash::of(serde_json::to_vec(&self.entries).expect("the keys are strings"))
     }
 
     /// Whether this is the recorded directory, whatever it contains now.
     pub(crate) fn is_at(&self, directory: &Path) -> bool {
-        DirectoryId::of(directory).is_ok_and(|id| id == self.directory)
+        self.directory.is_at(directory)
     }
 
     /// Whether this is the recorded directory, and nothing in it was added or edited except for the `managed` paths.
     pub(crate) fn matches(&self, directory: &Path, managed: &[PathBuf]) -> io::Result<bool> {
+        Ok(self.is_at(directory) && self.edits(directory, managed, 0)?.is_empty())
+    }
+
+    /// The relative paths that were added or edited, except for the `managed` ones. Entries that have not changed since
+    /// `trusted_until_ms` are not read.
+    pub(crate) fn edits(
+        &self,
+        directory: &Path,
+        managed: &[PathBuf],
+        trusted_until_ms: u64,
+    ) -> io::Result<Vec<PathBuf>> {
         let is_known = |(path, contents): &(PathBuf, EntryContents)| {
             self.entries.get(&path_hash(path)) == Some(contents) || managed.contains(path)
         };
-        Ok(self.is_at(directory) && entries_below(directory)?.iter().all(is_known))
+        let entries =
+            entries_below(directory, |path| trusted_until_ms == 0 || has_changed_since(path, trusted_until_ms))?;
+        let mut edits: Vec<_> = entries.into_iter().filter(|entry| !is_known(entry)).map(|(path, _)| path).collect();
+        edits.sort();
+        Ok(edits)
     }
 }
 

@@ -5,10 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_host::system::files::{Durability, if_present, paths_in, replace_file, sync_directory};
+use mgmt_host::system::files::{Durability, if_present, ignore_missing, paths_in, replace_file, sync_directory};
+use mgmt_host::system::paths::normalize_path;
 use mgmt_site::document;
 use mgmt_site::site_files::USUAL_GRAPH_FILE;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::admission::SettingOrigin;
@@ -18,9 +20,10 @@ use crate::service::settings::SettingsSource;
 
 /// Begins the name of the directory in which a copy is made. It lies beside the site, so that a rename is possible.
 const SCRATCH_PREFIX: &str = ".site-new-";
+const SHELF: &str = ".sites";
 const SETTING_FILE: &str = "site.yaml";
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SiteDirectory {
     pub(crate) path: PathBuf,
     setting_file: PathBuf,
@@ -33,6 +36,11 @@ impl SiteDirectory {
 
     fn parent(&self) -> &Path {
         self.path.parent().expect("it lies beside the settings file")
+    }
+
+    /// The directory with the earlier sites.
+    pub(crate) fn shelf(&self) -> PathBuf {
+        self.parent().join(SHELF)
     }
 
     /// Its path, with the links above it resolved.
@@ -89,14 +97,15 @@ impl SiteDirectory {
         let file = InstalledSite::file(state_directory);
         let mut records = file.load_or_warn().unwrap_or_default();
         records.retain(|record| record.is_at(&self.path));
-        records.push(InstalledSite::of(copy).map_err(|error| Failure::path("read", copy, &error))?);
+        let record = InstalledSite::of(copy).map_err(|error| Failure::path("read", copy, &error))?;
+        records.push(record.clone());
         if let Err(error) = file.save(&records) {
             tracing::warn!("{error}. The next `mgmt apply --agent` will keep this site");
         }
         let mut names = (1..).map(|number| self.path.with_extension(format!("before-{number}")));
         let path = names.find(|path| path.symlink_metadata().is_err()).expect("there are more numbers than files");
         std::fs::rename(copy, &path).map_err(|error| Failure::path("create", &path, &error))?;
-        Ok(StagedSite { path, records })
+        Ok(StagedSite { path, record })
     }
 
     /// The value of the `graph` setting for this graph within the copy.
@@ -115,64 +124,87 @@ impl SiteDirectory {
         }
     }
 
-    /// Writes the `graph` setting. Other lines of its file stay.
-    pub(crate) fn select(&self, setting: &Path) -> Result<(), Failure> {
+    /// Whether a value of the `graph` setting stands for this graph within the copy.
+    pub(crate) fn is_selected_by(&self, setting: &Path, graph: &Path) -> bool {
+        let spellings = [self.setting_for(graph), self.path.join(graph)];
+        spellings.iter().any(|path| normalize_path(path) == normalize_path(setting))
+    }
+
+    fn read_settings(&self) -> Result<String, Failure> {
+        let text = if_present(std::fs::read_to_string(&self.setting_file));
+        Ok(text.map_err(|error| Failure::path("read", &self.setting_file, &error))?.unwrap_or_default())
+    }
+
+    fn write_settings(&self, text: &str) -> Result<(), Failure> {
         let file = &self.setting_file;
         let unwritable = |error| Failure::path("write", file, &error);
-        let old = if_present(std::fs::read_to_string(file)).map_err(unwritable)?.unwrap_or_default();
-        let Some(text) = with_graph_setting(&old, &setting.to_string_lossy()) else {
-            let message = format!("cannot edit {}: set `graph: {}` there by hand", file.display(), setting.display());
-            return Err(Failure::new(Exit::Failed, message));
-        };
+        if text.is_empty() {
+            return ignore_missing(std::fs::remove_file(file)).map_err(unwritable);
+        }
         let mode = file.metadata().map_or(0o644, |found| found.permissions().mode() & 0o777);
         file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(unwritable)?;
         replace_file(file, mode, Durability::Durable, |out| out.write_all(text.as_bytes())).map_err(unwritable)?;
         Ok(())
     }
+
+    /// Writes the `graph` setting. Other lines of its file stay.
+    pub(crate) fn select(&self, setting: &Path) -> Result<(), Failure> {
+        let Some(text) = with_graph_setting(&self.read_settings()?, &setting.to_string_lossy()) else {
+            let file = self.setting_file.display();
+            let message = format!("cannot edit {file}: set `graph: {}` there by hand", setting.display());
+            return Err(Failure::new(Exit::Failed, message));
+        };
+        self.write_settings(&text)
+    }
+
+    /// The line that [`Self::select`] would replace.
+    pub(crate) fn setting_line(&self) -> Result<Option<String>, Failure> {
+        Ok(self.read_settings()?.lines().find(|line| is_graph_line(line)).map(str::to_owned))
+    }
+
+    /// Undoes [`Self::select`].
+    pub(crate) fn restore_setting(&self, line: Option<&str>) -> Result<(), Failure> {
+        if self.setting_line()?.as_deref() == line {
+            return Ok(());
+        }
+        let others = without_graph_line(&self.read_settings()?);
+        self.write_settings(&line.map_or_else(|| others.clone(), |line| format!("{others}{line}\n")))
+    }
 }
 
-/// The place beside the site that holds a new copy until the exchange, and the previous site afterwards.
+/// A new copy beside the site.
 #[derive(Debug)]
 pub(crate) struct StagedSite {
+    /// After the exchange, the previous site is there.
     pub(crate) path: PathBuf,
-    /// Those of the new copy and, if mgmt installed it, of the previous site.
-    records: Vec<InstalledSite>,
+    pub(crate) record: InstalledSite,
 }
 
-impl StagedSite {
-    /// Deletes what is there now if it is one of mgmt's own copies. Anything else may be somebody's only copy, so it
-    /// stays, and its path is returned. `managed` are the paths that the previous graph managed within its site.
-    pub(crate) fn clean_up(self, scratch: TempDir, managed: &[PathBuf]) -> Option<PathBuf> {
-        let is_kept = self.discard_own_copy(scratch.path(), managed).unwrap_or_else(|error| {
-            tracing::warn!("cannot clean up {}: {error}", self.path.display());
-            true
-        });
-        scratch.close().unwrap_or_else(|error| tracing::warn!("cannot remove the previous site: {error}"));
-        is_kept.then_some(self.path)
+/// Whether an inactive site is one of mgmt's own, unedited copies. Anything else may be somebody's only copy. `managed`
+/// are the paths that its graph managed within it. `None` if nothing is there.
+pub(crate) fn is_own_copy(site: &Path, state_directory: &Path, managed: &[PathBuf]) -> io::Result<Option<bool>> {
+    let Some(found) = if_present(site.symlink_metadata())? else { return Ok(None) };
+    if found.is_dir() {
+        std::fs::set_permissions(site, std::fs::Permissions::from_mode(PRIVATE_MODE))?;
     }
-
-    /// Returns whether something is kept.
-    fn discard_own_copy(&self, scratch: &Path, managed: &[PathBuf]) -> io::Result<bool> {
-        let Some(found) = if_present(self.path.symlink_metadata())? else { return Ok(false) };
-        if found.is_dir() {
-            std::fs::set_permissions(&self.path, std::fs::Permissions::from_mode(PRIVATE_MODE))?;
-        }
-        let is_own_copy = match self.records.iter().find(|record| record.is_at(&self.path)) {
-            Some(record) => record.matches(&self.path, managed)?,
-            None => false,
-        };
+    match InstalledSite::find(site, state_directory) {
+        Some(record) => record.matches(site, managed).map(Some),
         // The target of a symlink is not deleted.
-        if is_own_copy || found.is_symlink() {
-            std::fs::rename(&self.path, scratch.join("discarded"))?;
-            return Ok(false);
-        }
-        Ok(true)
+        None => Ok(Some(found.is_symlink())),
     }
+}
+
+fn is_graph_line(line: &str) -> bool {
+    line.starts_with("graph:")
+}
+
+fn without_graph_line(settings: &str) -> String {
+    settings.lines().filter(|line| !is_graph_line(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
 /// `None` if the settings are not written one key per line.
 fn with_graph_setting(settings: &str, graph: &str) -> Option<String> {
-    let others: String = settings.lines().filter(|it| !it.starts_with("graph:")).flat_map(|it| [it, "\n"]).collect();
+    let others = without_graph_line(settings);
     let spellings = [graph.to_owned(), serde_json::Value::from(graph).to_string()];
     spellings.into_iter().map(|value| format!("{others}graph: {value}\n")).find(|text| {
         let parsed = document::parse(text.as_bytes());

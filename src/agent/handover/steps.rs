@@ -17,6 +17,8 @@ pub(crate) enum HandoverStep {
     Admit(SiteOffer, oneshot::Sender<Result<Option<SiteDirectory>, Failure>>),
     /// With the path of the copy.
     Install(SiteOffer, PathBuf, oneshot::Sender<Result<(), Failure>>),
+    /// Runs the graph that the settings select, after a rollback has restored them and the site.
+    LoadPrevious(oneshot::Sender<Result<(), Failure>>),
 }
 
 pub(crate) struct Handovers {

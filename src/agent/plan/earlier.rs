@@ -84,7 +84,7 @@ impl EarlierRuns {
                 let text = format!(
                     "{id} counts as ok and will not run, but an earlier declaration failed partway ({fault}). If no \
                      run has succeeded since, remove what the failed run left behind, such as the `creates` path. To \
-                     accept the current state and clear this warning, run `mgmt resume {quoted} --accept` on the host"
+                     accept the current state and clear this warning, run `mgmt confirm {quoted}` on the host"
                 );
                 warnings.insert(old, text);
             }

@@ -147,7 +147,7 @@ async fn check_behind_upgrade_hold(
         Ok(CheckResult::Deferred(deferral)) if deferral.reason == Reason::UpgradeHold => {}
         result => return result,
     }
-    *remark = " (held since the upgrade of mgmt, until `mgmt resume --accept`, an edit or a deploy)";
+    *remark = " (held since the upgrade of mgmt, until `mgmt confirm`, an edit or a deploy)";
     check(false).await
 }
 

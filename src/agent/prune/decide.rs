@@ -69,7 +69,7 @@ pub(super) fn decide<'d>(
     host: &dyn HostView,
 ) -> (GraphNumber, Vec<Remnant>) {
     let (chosen, described) = choose(objects);
-    let is_rollback = graphs::follow_version(ledger, run, &described);
+    let is_rollback = graphs::follow_version(ledger, run);
     let graph = graphs::identify(ledger, run, &described);
     let size_before =
         ledger.entries.values().filter(|it| it.is_described_by(graph)).count() + ledger.unloaded_of(graph);
@@ -82,6 +82,9 @@ pub(super) fn decide<'d>(
     let mut successors = Vec::new();
     if run.completeness != Completeness::Partial {
         forget_delivered_notifications(ledger, graph);
+        if run.occasion == Occasion::Rollback {
+            forget_adopted_access(ledger, graph, &described, host);
+        }
         let leaving = mark_departures(ledger, graph, run, &described, host);
         let edit =
             confirmation::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, is_rollback };
@@ -152,6 +155,17 @@ fn forget_delivered_notifications(ledger: &mut Ledger, graph: GraphNumber) {
     }
 }
 
+/// `mgmt rollback` returns the host to an earlier state, so it revokes no access that existed before mgmt managed it.
+fn forget_adopted_access(ledger: &mut Ledger, graph: GraphNumber, described: &Descriptions<'_>, host: &dyn HostView) {
+    for (name, entry) in &mut ledger.entries {
+        let is_adopted = entry.object.evidence.account().is_some() && entry.origin == Origin::PreExisting;
+        let is_leaving = entry.is_described_by(graph) && !described.contains_key(name.as_str());
+        if is_adopted && is_leaving && !host.is_waiting(&entry.resource) {
+            entry.drop_claim(graph);
+        }
+    }
+}
+
 fn is_prunable_line(object: &ManagedObject) -> bool {
     matches!(
         (&object.evidence, object.role, &object.rule),
@@ -193,7 +207,7 @@ fn rename_lines(ledger: &mut Ledger, graph: GraphNumber, described: &Description
 
 fn origin_of(described: &Entry, host: &dyn HostView) -> Origin {
     let matters = matches!(described.object.rule, PruneRule::IfCreated | PruneRule::ByName(_))
-        || matches!(described.object.evidence, Evidence::Login(_));
+        || described.object.evidence.account().is_some();
     let is_missing = described.object.evidence == Evidence::CheckOnly
         || (matters && host.presence_before(described) == Presence::Gone);
     if is_missing { Origin::Expected } else { Origin::PreExisting }

@@ -49,6 +49,8 @@ pub struct PruneOptions {
     pub runner: Runner,
     pub occasion: Occasion,
     pub operator: Operator,
+    /// Whether the operator is logged in as root over SSH, and so depends on that login.
+    pub is_root_session: bool,
     /// The path under which a copy of the graph runs.
     pub applied_as: Option<PathBuf>,
     /// The path of the site on the machine of the operator.

@@ -133,9 +133,12 @@ impl<'a> LocalView<'a> {
         ask(&Outlook::new((users, self.relations), change, self.host))
     }
 
-    fn with_access<T>(&self, change: &HostChange<'_>, ask: impl FnOnce(&AccessOutlook<'_>) -> T) -> T {
-        let (ending, beginning) = (&change.going, change.new.as_deref().unwrap_or_default());
-        self.with_outlook(change, |files| ask(&AccessOutlook { host: self.host, files, ending, beginning }))
+    pub(super) fn with_access<T>(&self, change: &HostChange<'_>, ask: impl FnOnce(&AccessOutlook<'_>) -> T) -> T {
+        let ending = &change.going;
+        let beginning = change.new.as_deref().unwrap_or_default();
+        self.with_outlook(change, |files| {
+            ask(&AccessOutlook { host: self.host, files, ending, beginning, declared: &[] })
+        })
     }
 
     /// The file from which a resource copies this member of its tree.

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::service::index::StoredId;
 
+/// The version of a ledger that a rollback has restored. Every graph that follows is older, and so counts as a rollback.
+const RESTORED_VERSION: u64 = u64::MAX;
 /// Starts the name of such a thing, which goes on with the resource.
 const LOST_NOTIFICATION: &str = "the notification of ";
 
@@ -27,7 +29,7 @@ pub(crate) struct Ledger {
     pub(super) unloaded: BTreeMap<GraphNumber, usize>,
     /// The deployed version that ran last; 0 for none.
     pub(super) version: u64,
-    /// The entries that it has taken out of the graph or back into it, as they were before.
+    /// The entries that this version changed, as they were before. Only releases up to 0.3.0 record them.
     pub(super) before_version: Vec<Entry>,
 }
 
@@ -360,6 +362,38 @@ impl Ledger {
             graph.shortcut = None;
         }
         Self { version: 0, before_version: Vec::new(), ..self }
+    }
+
+    /// Returns the agent's graph to its state in `before`. New entries stay only if mgmt created their objects, so that
+    /// those are pruned. Whatever the failed version only adopted, such as a pre-existing SSH key, is forgotten.
+    pub(super) fn roll_back_to(&mut self, mut before: Self) {
+        let service_of = |ledger: &Self| ledger.graphs.iter().find(|(_, it)| it.is_service).map(|(number, _)| *number);
+        let Some(own) = service_of(self) else { return };
+        let former = service_of(&before);
+        if let Some(record) = former.and_then(|number| before.graphs.remove(&number)) {
+            self.graphs.insert(own, record);
+        }
+        for entry in self.entries.values_mut().filter(|entry| entry.origin == Origin::PreExisting) {
+            entry.drop_claim(own);
+        }
+        for (name, mut entry) in before.entries {
+            let Some(claim) = former.and_then(|number| entry.claim(number)).cloned() else { continue };
+            entry.claims.clear();
+            if let Some(present) = self.entries.remove(&name) {
+                // Other graphs keep their claims.
+                entry.claims = present.claims;
+                // A setting that only the failed version had may still be in effect.
+                if present.object.file().is_none() {
+                    entry.object.settings = present.object.settings;
+                }
+            }
+            entry.set_claim(own, claim.left.map(|departure| *departure));
+            self.entries.insert(name, entry);
+        }
+        self.graphs.values_mut().for_each(|graph| graph.shortcut = None);
+        self.version = RESTORED_VERSION;
+        self.before_version.clear();
+        self.tidy();
     }
 
     pub(super) fn note(&mut self, name: &str, sighting: Sighting) {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use mgmt_base::failure::Failure;
 use mgmt_base::host_name;
 use mgmt_host::system::files::state::{Damage, StateError, StateFile};
+use mgmt_host::system::files::{Durability, if_present, replace_file};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::ledger::{GraphNumber, GraphRecord, Ledger};
@@ -85,10 +86,9 @@ impl LedgerFile {
 
     /// The same for a change that loads only the entries which it needs.
     pub(super) fn change_part<T>(&self, change: impl FnOnce(&mut OpenLedger) -> io::Result<T>) -> Result<T, Failure> {
-        let path = self.path.with_extension("lock");
-        let lock = File::options().create(true).append(true).open(&path).and_then(|file| file.lock().map(|()| file));
-        let _lock = lock.map_err(|error| Failure::path("lock", &path, &error))?;
-        let (mut kept, file) = (self.current(), self.file());
+        let _lock = self.lock()?;
+        let mut kept = self.current();
+        let file = self.file();
         let mut open = kept.take().map_or_else(|| OpenLedger::read(&file), Ok)?;
         if let Some(ledger) = self.inherited()? {
             open.ledger = ledger;
@@ -97,6 +97,32 @@ impl LedgerFile {
         open.save(&file).map_err(|error| Failure::path("write", &self.path, &error))?;
         *kept = Some(open);
         Ok(result)
+    }
+
+    fn lock(&self) -> Result<File, Failure> {
+        let path = self.path.with_extension("lock");
+        let lock = File::options().create(true).append(true).open(&path).and_then(|file| file.lock().map(|()| file));
+        lock.map_err(|error| Failure::path("lock", &path, &error))
+    }
+
+    /// Copies the ledger into a restore point, before the first change.
+    pub(crate) fn save_copy(&self, restore_point: &Path) -> Result<(), Failure> {
+        let copy = Self::in_directory(restore_point);
+        let _lock = self.lock()?;
+        let unwritable = |error| Failure::path("write", &copy.path, &error);
+        match if_present(File::open(&self.path)).map_err(|error| Failure::path("read", &self.path, &error))? {
+            Some(mut original) => {
+                let fill = |file: &mut File| io::copy(&mut original, file).map(drop);
+                replace_file(&copy.path, 0o600, Durability::Durable, fill).map(drop).map_err(unwritable)
+            }
+            None => Ok(copy.file().save(&DecodedLedger::default())?),
+        }
+    }
+
+    /// See [`Ledger::roll_back_to`]. A restore point of 0.3.0 has no copy, and the ledger then undoes the version itself.
+    pub(crate) fn restore_copy(&self, restore_point: &Path) -> Result<(), Failure> {
+        let Some(before) = Self::in_directory(restore_point).file().load()? else { return Ok(()) };
+        self.change(|ledger| ledger.roll_back_to(before.ledger))
     }
 
     /// Lets `apply` prune under the name that the service has had.

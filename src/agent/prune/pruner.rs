@@ -21,6 +21,7 @@ use mgmt_resources::remnants::presence;
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
 use parking_lot::Mutex;
 
+use super::access_review::AccessChanges;
 use super::creation_probe::{CreationProbe, Making, Watched, WatchedObjects};
 use super::decide::{
     Completeness, Described, GraphRun, KeepReason, Postponement, Remnant, Verdict, continued_graph, decide, judge,
@@ -115,7 +116,7 @@ impl Decision {
     }
 }
 
-/// Adds to a graph what a run would prune, and returns its remnants. It writes nothing.
+/// Adds to a graph what a run would prune. Returns its remnants, and what it changes about access. It writes nothing.
 ///
 /// # Errors
 /// The ledger is too new.
@@ -125,17 +126,24 @@ pub fn plan(
     (site, options): (&GraphSite, &AssembleOptions),
     host: &Arc<HostServices>,
     given: &PruneOptions,
-) -> Result<RemnantList, Failure> {
+) -> Result<(RemnantList, AccessChanges), Failure> {
+    let mut problem = None;
     let mut ledger = match file.load() {
         Err(error @ StateError::Io { .. }) => {
-            return Ok(RemnantList { problem: Some(format!("nothing is pruned: {error}")), ..RemnantList::default() });
+            problem = Some(format!("nothing is pruned: {error}"));
+            Ledger::default()
         }
         ledger => ledger?,
     };
-    let Some(graph) = graph.as_mut().filter(|_| !ledger.entries.is_empty()) else { return Ok(RemnantList::default()) };
+    let Some(graph) = graph.as_mut() else { return Ok(Default::default()) };
     let mut input = PruneInput { graph, relations, exchange, switch: expansion.prune.as_ref(), site, options, host };
+    let mut access = AccessChanges::declared_by(&input, given);
+    if ledger.entries.is_empty() {
+        return Ok((RemnantList { problem, ..RemnantList::default() }, access));
+    }
     let trees = input.complete_objects();
-    let (run, objects) = (input.run(given, Duration::ZERO, &trees), input.take_objects(|_| true));
+    let run = input.run(given, Duration::ZERO, &trees);
+    let objects = input.take_objects(|_| true);
     let mut decision = Decision::make(&mut ledger, &LocalView::of(&input), &run, &objects);
     removals::add(&mut input, &mut decision.remnants, &decision.around);
     let secret_paths = decision.secrets.hide(input.graph, input.relations);
@@ -148,7 +156,8 @@ pub fn plan(
     let existing = decision.remnants.iter().filter(will_exist);
     // The line of the resource that covers it says more.
     let is_shown = |it: &&Remnant| it.verdict == Verdict::Prune || it.covered_by().is_none() || it.risks_lockout();
-    Ok(RemnantList::new(existing.filter(is_shown), host))
+    access.add_removals(&decision.remnants);
+    Ok((RemnantList::new(existing.filter(is_shown), host), access))
 }
 
 #[derive(Default)]

@@ -289,7 +289,7 @@ fn state_and_text(
                 || (*reason == ConfirmationReason::NoEdit && entry.object.tree().is_some());
             let state = if grants_access { "still grants access" } else { "is kept" };
             let text = format!(
-                "{state} until you confirm its removal with `mgmt prune`, because {}",
+                "{state} until you confirm its removal with `mgmt confirm`, because {}",
                 confirmation_text(*reason, remnant)
             );
             (
@@ -449,7 +449,7 @@ impl RemnantList {
         let can_prune =
             |it: &RemnantRecord| matches!(it.standing, RemnantState::Prunable | RemnantState::NeedsConfirmation);
         let remedy = if self.left().any(can_prune) {
-            "remnants are orphaned resources: `mgmt prune` removes those that await your confirmation, and \
+            "remnants are orphaned resources: `mgmt confirm` removes those that await your confirmation, and \
              `mgmt prune --keep` stops tracking them"
         } else {
             "remnants are orphaned resources: `mgmt prune --keep` leaves them in place and stops tracking them"

@@ -1,6 +1,7 @@
 //! Answers requests on the control socket of a running agent.
 
 mod actions;
+mod apply_report;
 pub(super) mod etcd_listener;
 mod grade;
 pub(super) mod guards;
@@ -84,6 +85,7 @@ pub(crate) struct AgentControlHandler {
     pub(crate) etcd_listener: Mutex<Option<etcd_listener::EtcdListener>>,
     pub(crate) guards: GuardAnswers,
     pub(crate) handovers: crate::handover::steps::Handovers,
+    pub(crate) applies: crate::handover::applies::LocalApplies,
 }
 
 impl AgentControlHandler {
@@ -141,7 +143,7 @@ impl AgentControlHandler {
         self.snapshot_where(|_| true)
     }
 
-    fn snapshot_where(&self, is_chosen: impl Fn(&VertexDetails) -> bool) -> EngineSnapshot {
+    pub(super) fn snapshot_where(&self, is_chosen: impl Fn(&VertexDetails) -> bool) -> EngineSnapshot {
         let mut snapshot = self.engine.snapshot_where(is_chosen);
         if self.pauses.state().problem().is_some() {
             let paused = snapshot.vertices.iter_mut().filter(|vertex| vertex.reason == Some(Reason::Pause));
@@ -190,6 +192,7 @@ impl AgentControlHandler {
         let mut notes = self.notes();
         notes.extend(self.unread_file_notes());
         let file = self.options().file;
+        let site = self.applies.status(file.as_ref(), |site| self.managed_paths_in(site));
         let error = self.graph_error.lock().clone();
         let health = self.grade(HealthFacts::new(self.conditions(), &snapshot.vertices));
         let warnings = health.reasons.iter().filter(|reason| reason.topic == HealthTopic::Agent);
@@ -210,6 +213,7 @@ impl AgentControlHandler {
             store_problem: self.mesh.full_store(),
             exchange: self.exchange_report.status(),
             deploy: self.deploys.status(),
+            site,
             converged: snapshot.converged && !self.awaits_graph(),
             waiting_for_values: self.exchange_report.graph_exchange().waiting.len() as u64,
             in_desired_state: snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),

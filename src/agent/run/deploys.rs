@@ -78,8 +78,9 @@ impl HostDeploys {
 impl AgentControlHandler {
     /// Starts the tasks that follow the site, lead deploys and keep their files.
     pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
-        let (mut tasks, [follower, member]) = (JoinSet::new(), [self; 2].map(Arc::clone));
-        tasks.spawn(async move { Box::pin(executor::run_machine(follower)).await });
+        let mut tasks = JoinSet::new();
+        let member = Arc::clone(self);
+        tasks.spawn(Box::pin(executor::run_machine(Arc::clone(self))));
         tasks.spawn(async move {
             let (deploys, mut previous) = (&member.deploys, None);
             loop {

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 
 use super::control_handler::guards::GuardAnswers;
 use crate::exchange::ExchangeReport;
+use crate::handover::applies::LocalApplies;
 use crate::handover::steps::Handovers;
 use crate::service::pauses::PauseFile;
 use crate::service::unfinished::UnfinishedFile;
@@ -35,7 +36,7 @@ pub(super) fn start_engine(
     refresh_file: &PendingRefreshFile,
     exchange_report: Arc<ExchangeReport>,
     mesh: MeshControl,
-    (deploys, handovers): (HostDeploys, Handovers),
+    (deploys, handovers, applies): (HostDeploys, Handovers, LocalApplies),
     pruner: crate::prune::Pruner,
 ) -> Result<Arc<AgentControlHandler>, Failure> {
     let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));
@@ -85,6 +86,7 @@ pub(super) fn start_engine(
         options: Mutex::new(settings.options.clone()),
         deploys,
         handovers,
+        applies,
         pruner,
         awaits_quiet_site: false.into(),
         probed_at: Arc::default(),

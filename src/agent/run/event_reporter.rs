@@ -97,9 +97,8 @@ pub fn append_status(path: &Path, converged: bool) {
 impl EventReporter {
     fn record(&self, report: &Report) {
         let mut event = EventRecord::from_report(report, Clock::wall());
-        if self.records.take_new_source(&report.id)
-            && matches!(event.cause, Some(EventCause::Local(Cause::Drift | Cause::Poll)))
-        {
+        let cause = if let Some(EventCause::Local(cause)) = event.cause { Some(cause) } else { None };
+        if self.records.new_graph.explains(report, cause) {
             event.cause = Some(EventCause::Local(Cause::Reload));
         }
         // For a collected resource, the exporting host says more than `first` or `reload`.

@@ -1,6 +1,6 @@
 //! Loads a graph from its source.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -132,6 +132,13 @@ pub(super) fn delay_before(
     let options = &settings.options;
     let input = PruneInput { graph, relations: &mut relations.clone(), exchange, switch, site, options, host };
     pruner.delay_before(input, given)
+}
+
+/// Makes a place or a message point into the operator's directory. `source` has the agent's copy and that directory.
+pub(super) fn at_source(text: String, source: Option<&(PathBuf, PathBuf)>) -> String {
+    let Some((copy, directory)) = source else { return text };
+    let rest = copy.to_str().and_then(|copy| text.strip_prefix(copy)).filter(|rest| rest.starts_with('/'));
+    rest.map(|rest| format!("{}{rest}", directory.display())).unwrap_or(text)
 }
 
 pub(super) fn log_rendered(templates: usize) {

@@ -59,7 +59,7 @@ impl Agent {
         match input {
             OperatorInput::Pauses => {
                 tokio::task::block_in_place(|| self.control.pauses.review());
-                // `resume --accept` announces itself in the same way.
+                // `mgmt confirm` announces itself in the same way.
                 if self.upgrade.is_active() {
                     self.assemble_again(&self.exchange.state.status().exports);
                 }

@@ -1,11 +1,12 @@
 //! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
 
+pub(super) mod change_log;
+mod new_graph;
 mod notices;
 mod origins;
 mod problem_notes;
 pub mod state_files;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,14 +15,16 @@ use std::time::Duration;
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wording::EventKind;
+use mgmt_engine::Clock;
 use mgmt_engine::report::Report;
-use mgmt_engine::{Clock, Id};
 use mgmt_host::HostServices;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};
 
+use self::change_log::ChangeLog;
+use self::new_graph::NewGraphWindow;
 use self::origins::DriftOrigins;
 use self::problem_notes::ProblemNotes;
 use crate::service::history::entry::HistoryEntry;
@@ -48,8 +51,6 @@ struct Attendant {
     name: String,
     /// To their command.
     queue: mpsc::Sender<EventRecord>,
-    /// The resources whose source the site may have changed, until their first event.
-    with_new_sources: BTreeSet<Id>,
 }
 
 pub(crate) struct HostRecords {
@@ -60,6 +61,8 @@ pub(crate) struct HostRecords {
     earlier_change: OnceLock<Option<String>>,
     pub(super) hooks: AgentHooks,
     pub(super) origins: DriftOrigins,
+    pub(super) change_log: ChangeLog,
+    pub(super) new_graph: NewGraphWindow,
     pub(super) repairs: RepairMetrics,
     pub(super) host: Arc<HostServices>,
     index: watch::Sender<Arc<HostIndex>>,
@@ -91,6 +94,8 @@ impl HostRecords {
             earlier_change: OnceLock::new(),
             hooks: AgentHooks::default(),
             origins: DriftOrigins::new(Arc::clone(host), directory),
+            change_log: ChangeLog::default(),
+            new_graph: NewGraphWindow::default(),
             repairs: RepairMetrics::default(),
             host: Arc::clone(host),
             saved_index: Mutex::new(Arc::downgrade(&index)),
@@ -158,6 +163,7 @@ impl HostRecords {
         let entry = HistoryEntry::of_event(event.clone(), self.index().get(&report.id));
         self.history.push(HistoryEntry { by: self.inform_attendant(event).or_else(|| self.operator.clone()), ..entry });
         self.repairs.observe(report);
+        self.change_log.observe(report, event);
         self.hooks.observe(event);
         self.has_repaired.notify_one();
     }
@@ -166,21 +172,8 @@ impl HostRecords {
     pub(super) fn attend(&self, operator: &str, earlier: &[EventRecord]) -> mpsc::Receiver<EventRecord> {
         let (sender, receiver) = mpsc::channel(ATTENDED_EVENTS_MAX);
         earlier.iter().for_each(|event| drop(sender.try_send(event.clone())));
-        *self.attendant.lock() =
-            Some(Attendant { name: operator.to_owned(), queue: sender, with_new_sources: BTreeSet::new() });
+        *self.attendant.lock() = Some(Attendant { name: operator.to_owned(), queue: sender });
         receiver
-    }
-
-    /// Notes that the next difference of these resources comes from the operator's site, and is not drift.
-    pub(super) fn expect_new_sources(&self, readers: BTreeSet<Id>) {
-        if let Some(attendant) = &mut *self.attendant.lock() {
-            attendant.with_new_sources = readers;
-        }
-    }
-
-    /// Whether [`Self::expect_new_sources`] listed this resource. True only once.
-    pub(super) fn take_new_source(&self, id: &Id) -> bool {
-        self.attendant.lock().as_mut().is_some_and(|it| !it.queue.is_closed() && it.with_new_sources.remove(id))
     }
 
     /// Returns the operator's name while their command waits.

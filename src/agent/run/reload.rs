@@ -220,7 +220,7 @@ impl Agent {
     pub(super) fn warn_of_upgrade(&self, loaded: &LoadedGraph) {
         let warning = format!(
             "held for confirmation, because this mgmt release interprets the graph differently: {}. `mgmt validate` \
-             lists the affected lines, `mgmt plan` shows the changes, and `mgmt resume --accept` applies them",
+             lists the affected lines, `mgmt plan` shows the changes, and `mgmt confirm` applies them",
             some_of(&loaded.held)
         );
         self.control.set_warning("upgrade", (!loaded.held.is_empty()).then_some(warning));

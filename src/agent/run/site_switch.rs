@@ -34,6 +34,8 @@ impl Agent {
             }
             SiteSwitch::Clear => {
                 self.control.pauses.set_switching(true);
+                // The rollback replaces the site's files, which is no edit.
+                self.site_watch.forget_edits();
                 self.has_graph = false;
                 self.engine.replace(Graph::new("empty"), &BTreeSet::new());
                 Ok(false)

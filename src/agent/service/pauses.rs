@@ -20,7 +20,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::index::{HostIndex, IndexedResource, MemberUse};
+use super::index::{HostIndex, IndexedResource, MemberUse, StoredId};
 use super::selector::ResourceSelector;
 
 const PAUSES_MAX: usize = 1000;
@@ -45,6 +45,24 @@ impl BootMoment {
         let uptime_ms = uptime.tv_sec.unsigned_abs() * 1000 + uptime.tv_nsec.unsigned_abs() / 1_000_000;
         Self { boot: boot_id().to_owned(), uptime_ms, unix_ms: unix_ms() }
     }
+
+    pub fn is_in_boot_of(&self, other: &Self) -> bool {
+        self.boot == other.boot
+    }
+
+    /// The time since an earlier moment. Within one boot, setting the clock changes nothing.
+    pub fn since(&self, earlier: &Self) -> Duration {
+        Duration::from_millis(if self.is_in_boot_of(earlier) {
+            self.uptime_ms.saturating_sub(earlier.uptime_ms)
+        } else {
+            self.unix_ms.saturating_sub(earlier.unix_ms)
+        })
+    }
+
+    /// The time since its boot.
+    pub const fn uptime(&self) -> Duration {
+        Duration::from_millis(self.uptime_ms)
+    }
 }
 
 /// One pause.
@@ -59,6 +77,12 @@ pub struct HostPause {
     /// Whether it was ordered from another host. Only such a pause can be ended from there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_remote: bool,
+    /// Whether `mgmt undo` or `mgmt edit` set it, to protect a manual change until the site is corrected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_correction: bool,
+    /// The resources whose correction an unattended apply has installed, and that this pause still holds back.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub corrected: BTreeSet<StoredId>,
     since: BootMoment,
     length_ms: u64,
     /// The resources that a name or pattern meant when the pause began.
@@ -79,21 +103,60 @@ impl HostPause {
             _ => Vec::new(),
         };
         let length_ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
-        Self { target, by, message, is_remote: false, since: BootMoment::now(), length_ms, resources }
+        Self {
+            target,
+            by,
+            message,
+            is_remote: false,
+            awaits_correction: false,
+            corrected: BTreeSet::new(),
+            since: BootMoment::now(),
+            length_ms,
+            resources,
+        }
+    }
+
+    /// The same pause for `mgmt undo` or `mgmt edit`.
+    #[must_use]
+    pub fn until_corrected(self) -> Self {
+        Self { awaits_correction: true, ..self }
+    }
+
+    /// The same pause, for only one of the resources that it covers.
+    #[must_use]
+    fn narrowed_to(&self, resource: &IndexedResource) -> Self {
+        let target = ResourceSelector::Name(resource.id.0.to_string());
+        Self { target, resources: vec![resource.clone()], corrected: BTreeSet::new(), ..self.clone() }
+    }
+
+    /// Those of these resources whose correction it awaits.
+    pub fn awaited_among(&self, corrected: &BTreeSet<StoredId>, index: &HostIndex) -> BTreeSet<StoredId> {
+        let covered = if self.awaits_correction { self.covered(index) } else { Vec::new() };
+        covered.into_iter().map(|it| it.id.clone()).filter(|id| corrected.contains(id)).collect()
+    }
+
+    /// What is left of it when the pauses of these corrected resources end.
+    pub fn without_corrected(self, corrected: &BTreeSet<StoredId>, index: &HostIndex) -> Vec<Self> {
+        if self.awaited_among(corrected, index).is_empty() {
+            return vec![self];
+        }
+        let others = self.covered(index).into_iter().filter(|resource| !corrected.contains(&resource.id));
+        others.map(|resource| self.narrowed_to(resource)).collect()
     }
 
     /// The time until it ends. Within one boot, setting the clock changes nothing.
     pub fn time_left(&self, now: &BootMoment) -> Duration {
-        let passed_ms = match now.boot == self.since.boot {
-            true => now.uptime_ms.saturating_sub(self.since.uptime_ms),
-            false => now.unix_ms.saturating_sub(self.since.unix_ms),
-        };
-        Duration::from_millis(self.length_ms.saturating_sub(passed_ms)).min(PAUSE_TIME_MAX)
+        Duration::from_millis(self.length_ms).saturating_sub(now.since(&self.since)).min(PAUSE_TIME_MAX)
     }
 
     /// Whether both are the pause of one operator for one target. Those of different operators exist side by side.
     pub fn is_same(&self, other: &Self) -> bool {
         (&self.target, &self.by, self.is_remote) == (&other.target, &other.by, other.is_remote)
+    }
+
+    /// Whether both come from one command, as a pause and its narrowed parts do.
+    pub fn began_with(&self, other: &Self) -> bool {
+        self.since == other.since && self.by == other.by
     }
 
     /// Takes the place of an earlier pause of the same target, whose resources may have other names by now.

@@ -1,4 +1,4 @@
-//! The state file `unfinished`: the failed repairs of a host. `run`, `apply`, `plan` and `resume --accept` share it.
+//! The state file `unfinished`: the failed repairs of a host. `run`, `apply`, `plan` and `mgmt confirm` share it.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -272,6 +272,16 @@ impl ControlStream {
         }
     }
 
+    /// Sends one more line to the agent.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub fn send_line(&self, value: &impl serde::Serialize) -> Result<(), Failure> {
+        let mut line = serde_json::to_vec(value).map_err(|error| connection_failure(&error))?;
+        line.push(b'\n');
+        self.socket().write_all(&line).map_err(|error| connection_failure(&error))
+    }
+
     /// The socket, to pass descriptors.
     #[must_use]
     pub fn socket(&self) -> &UnixStream {

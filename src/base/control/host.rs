@@ -40,6 +40,24 @@ pub enum HostControlRequest {
     Overview,
     /// The [`super::host_report::HostSummary`]. In a mesh, the status has that of each member.
     Summary,
+    /// The [`EnforcedGraph`]. Fails while a change is open that may still be rolled back.
+    Enforced,
+}
+
+/// What the agent would put back if something else changed it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnforcedGraph {
+    /// The agent's own graph. `None` if it runs deployed versions.
+    pub graph: Option<std::path::PathBuf>,
+    /// The resources that are OK, and neither paused nor in noop mode. Each has what [`Self::key`] gives for its subject.
+    pub resources: Vec<(String, Option<String>)>,
+}
+
+impl EnforcedGraph {
+    /// Identifies a path, unit, package or account, whatever the name of its resource.
+    pub fn key(kind: &str, subject: &str) -> String {
+        format!("{kind} {subject}")
+    }
 }
 
 /// The work that the end of its pause brings for a resource.

@@ -36,6 +36,9 @@ pub struct AgentStatus {
     pub exchange: ExchangeStatus,
     /// `None` on a host that obeys no site.
     pub deploy: Option<DeployStatus>,
+    /// `None` unless the agent runs a site that `mgmt apply --agent` installed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<SiteStatus>,
     /// The engine has nothing left to do. Resources may have failed.
     pub converged: bool,
     /// The number of resources that wait for a value of another host.
@@ -68,6 +71,23 @@ pub struct AgentStatus {
     /// Absent if other hosts were not to be asked; empty without a mesh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peers: Option<Vec<PeerStatus>>,
+}
+
+/// A version of the site that `mgmt apply --agent` installed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteStatus {
+    pub version: u64,
+    /// The directory that was copied.
+    pub source: Option<String>,
+    pub commit: Option<String>,
+    /// Whether the source had uncommitted changes.
+    pub dirty: bool,
+    /// Whether the agent's copy was edited afterwards.
+    pub edited: bool,
+    pub by: Option<String>,
+    pub time: String,
+    /// The result of its verification, or the stage that it is in.
+    pub result: String,
 }
 
 impl AgentStatus {

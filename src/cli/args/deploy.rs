@@ -248,14 +248,14 @@ fn parse_label_change(text: &str) -> Result<(String, Option<String>), &'static s
   plan                             what the running graph would change
   pause [RESOURCE]... --for TIME   suspend repairs, for up to 24 hours
   resume [RESOURCE]...             end pauses that were set with `mgmt on`
-  resume [RESOURCE]... --accept    confirm held changes, or an unfinished or recreated resource
+  confirm [RESOURCE]... [-y]       confirm held changes and removals
   recheck                          check everything now, and retry what failed
   prune [PATTERN]... [--keep] [-y] remove orphaned resources
   events --since TIME              the history (admins only)
   who RESOURCE                     what manages and changed a path (admins only)
 
 plan, pause, resume, recheck and prune require one of the site's signing keys.
-resume --accept requires the same keys as a deploy.
+confirm requires the same keys as a deploy.
 
 Examples:
   mgmt on 'web*' -- status
@@ -321,17 +321,25 @@ pub enum OnQuestion {
         #[command(flatten)]
         terms: PauseTermsArgs,
     },
-    /// End pauses that were set with `mgmt on`, or confirm held changes
+    /// End pauses that were set with `mgmt on`
     Resume {
         /// The resource exactly as passed to `pause`; with --accept, any name, pattern or absolute path [default: all]
         #[arg(value_name = "RESOURCE")]
         targets: Vec<String>,
-        /// Confirm held removals (once, for the items listed) and changes held after an upgrade, or mark the given unfinished
-        /// resource as done
+        /// Confirm held changes instead. Unlike `confirm`, this also acts without a terminal
         #[arg(long)]
         accept: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]
+        yes: bool,
+    },
+    /// Confirm held changes and removals. Without a terminal, they are only listed unless you pass --yes
+    Confirm {
+        /// A `kind[name]`, a pattern, or an absolute path. Unfinished and recreated resources need one [default: all]
+        #[arg(value_name = "RESOURCE")]
+        targets: Vec<String>,
+        /// Confirm the given resources without asking
+        #[arg(short, long, requires = "targets")]
         yes: bool,
     },
     /// Check all resources now, retry a version that was rolled back, and show the status

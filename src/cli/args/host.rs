@@ -155,15 +155,13 @@ pub struct PauseArgs {
 #[command(after_help = "Shows what will change, and asks for confirmation on a terminal. `mgmt undo` restores \
     replaced files.\n\n\
     Examples:\n  \
-    mgmt resume           # end all pauses\n  \
-    mgmt resume /etc/nginx/\n  \
-    mgmt resume --accept  # confirm a held removal")]
+    mgmt resume  # end all pauses\n  \
+    mgmt resume /etc/nginx/")]
 pub struct ResumeArgs {
     /// A `kind[name]`, a pattern, or a path, as for `pause` [default: all pauses]
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
     pub targets: Vec<ResourceSelector>,
-    /// Confirm held removals (once, for the items listed) and changes held after an upgrade, or mark the given unfinished
-    /// resource as done
+    /// Confirm held changes instead. Unlike `confirm`, this also acts without a terminal
     #[arg(long)]
     pub accept: bool,
     /// Do not ask for confirmation

@@ -87,6 +87,10 @@ fn run_dialog(args: &OnArgs, verb: &OnQuestion, console: &StandardStreams) -> Re
             let targets = targets.iter().map(|target| remote_target(target)).collect::<Result<Vec<_>, _>>()?;
             accept::run(hosts(Permission::Deploy)?, &targets, *yes, console)?
         }
+        OnQuestion::Confirm { targets, yes } => {
+            let targets = targets.iter().map(|target| remote_target(target)).collect::<Result<Vec<_>, _>>()?;
+            accept::run_confirm(hosts(Permission::Deploy)?, &targets, *yes, console)?
+        }
         OnQuestion::Who { target } => {
             let target = remote_target(target)?;
             history::who(hosts(Permission::Admin)?, &target, console)?
@@ -128,7 +132,7 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
         OnQuestion::Facts { name } => {
             return Ok((link()?, FleetQuestion::Facts(args.hosts.clone(), name.clone())));
         }
-        OnQuestion::Prune(_) | OnQuestion::Events { .. } | OnQuestion::Who { .. } => {
+        OnQuestion::Confirm { .. } | OnQuestion::Prune(_) | OnQuestion::Events { .. } | OnQuestion::Who { .. } => {
             unreachable!("it has a dialog of its own")
         }
         OnQuestion::Plan { .. } => OperatorAction::Plan { files: None, guards: true },
@@ -180,7 +184,7 @@ fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
         OnQuestion::Status => BriefStatus::deserialize(value).map(status_lines),
         // A plan that can be parsed has been shown already.
         OnQuestion::Plan { .. } => HostPlan::deserialize(value).map(|_| Vec::new()),
-        OnQuestion::Prune(_) | OnQuestion::Events { .. } | OnQuestion::Who { .. } => {
+        OnQuestion::Confirm { .. } | OnQuestion::Prune(_) | OnQuestion::Events { .. } | OnQuestion::Who { .. } => {
             unreachable!("it has a dialog of its own")
         }
         OnQuestion::Recheck => RecheckAnswer::deserialize(value).map(|answer| status_lines(answer.status)),

@@ -230,8 +230,8 @@ impl OtherAgent {
             [first, rest @ ..] => {
                 let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
                 format!(
-                    "{agent}, which also declares {first}{more}: the agent will revert any differences. Edit that \
-                     file instead"
+                    "{agent}, which also declares {first}{more}: the agent will revert any differences. To change what it \
+                     enforces, use `mgmt apply --agent` or `mgmt deploy`"
                 )
             }
         }

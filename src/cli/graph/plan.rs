@@ -1,14 +1,17 @@
 //! `mgmt plan`: shows what would change, without changing anything.
 
+mod corrections;
+mod effects;
 mod record;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use mgmt_agent::kinds::KINDS;
 use mgmt_agent::plan::entries::Disclosure;
 use mgmt_agent::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
-use mgmt_agent::prune::{self, LedgerFile, PruneOptions, RemnantList, Runner};
-use mgmt_agent::service::index::HostIndex;
+use mgmt_agent::prune::{self, AccessReview, LedgerFile, PruneOptions, RemnantList, Runner};
+use mgmt_agent::service::index::{HostIndex, StoredId};
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
 use mgmt_agent::service::pending_refreshes::RefreshOwner;
 use mgmt_agent::service_view::ServiceView;
@@ -16,7 +19,7 @@ use mgmt_agent::settings::GraphSource;
 use mgmt_agent::upgrade::fixed_rules::planned_inheritance;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_fleet::caller::local_operator;
+use mgmt_fleet::caller::local_pruning;
 
 use mgmt_engine::Graph;
 use mgmt_fleet::plan_text::{Extent, entry_rows};
@@ -28,6 +31,8 @@ use crate::cli::args;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::{problems, source_code};
 use crate::cli::print::{Colour, ResultStyle, versioned};
+use corrections::RunningDeclarations;
+pub(in crate::cli) use effects::PlannedEffects;
 
 /// Runs `mgmt plan`.
 ///
@@ -38,8 +43,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
         problems::print_problems(&assembled.problems);
         Ok(())
     };
-    let given = PruneOptions { operator: local_operator(), ..PruneOptions::default() };
-    let Some(plan) = make(args, given, Applier::Command, print_problems)? else { return Ok(Exit::Graph) };
+    let Some(plan) = make(args, local_pruning(), Applier::Command, print_problems)? else { return Ok(Exit::Graph) };
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let result = if args.output.is_data() {
         args.output.write(&plan.to_json(), &mut out)
@@ -62,6 +66,10 @@ pub(in crate::cli) struct GraphPlan {
     pub(in crate::cli) plan: Plan,
     pub(in crate::cli) part: Option<PartSummary>,
     pub(in crate::cli) remnants: RemnantList,
+    pub(in crate::cli) access: AccessReview,
+    pub(in crate::cli) effects: PlannedEffects,
+    /// For a copy: the resources under an `undo` or `edit` pause that it declares differently.
+    pub(in crate::cli) corrected: BTreeSet<StoredId>,
     age: ExportsAge,
 }
 
@@ -81,7 +89,8 @@ pub(in crate::cli) fn make(
     applier: Applier<'_>,
     inspect: impl FnOnce(&AssembledGraph) -> Result<(), Failure>,
 ) -> Result<Option<GraphPlan>, Failure> {
-    let service = ServiceView::find(&args.host_dir)?.for_copy(args.later_move.clone());
+    let later_move = args.replacement.as_ref().map(|it| [&it.copy, &it.site].map(|path| path.display().to_string()));
+    let service = ServiceView::find(&args.host_dir)?.for_copy(later_move);
     let mut source = args.source.resolve_or_service(&service)?;
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let mut options = read_options(args, &source, &host_dir, &service, applier)?;
@@ -92,6 +101,11 @@ pub(in crate::cli) fn make(
     let _catalog = source_code::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
     let path =
         source.file().ok_or_else(|| Failure::new(Exit::Usage, "an empty graph has no plan: specify a graph file"))?;
+    mgmt_agent::run::state_files::refuse_newer(&host_dir.path())?;
+    let mut pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
+    let replacement = args.replacement.as_ref().filter(|_| pauses.iter().any(|pause| pause.awaits_correction));
+    options.site.digests_files = replacement.is_some();
+    let running = replacement.map(|it| RunningDeclarations::read(it, &options, &known_exports, &host)).transpose()?;
     let mut site = assemble::GraphSite::open(path);
     let mut assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
     source::warn_of_writers(&site);
@@ -100,7 +114,7 @@ pub(in crate::cli) fn make(
     }
     let runner = if matches!(applier, Applier::Command) { Runner::Preview } else { Runner::Service };
     let given = PruneOptions { runner, ..given };
-    let remnants =
+    let (remnants, access_changes) =
         prune::plan(&LedgerFile::in_directory(&host_dir.path()), &mut assembled, (&site, &options), &host, &given)?;
     drop(site);
     inspect(&assembled)?;
@@ -114,24 +128,35 @@ pub(in crate::cli) fn make(
     let files = [given.applied_as.as_deref().unwrap_or(path)].into_iter().chain(of_agent.as_deref());
     let name = assembled.declares_name.then(|| graph.name());
     let owners: Vec<_> = files.map(|file| RefreshOwner::new(name, Some(file))).collect();
-    mgmt_agent::run::state_files::refuse_newer(&host_dir.path())?;
     let mut earlier = EarlierRuns::load(&host_dir.path(), &owners, &graph, None)?;
     earlier.has_restore_point = matches!(applier, Applier::Deploy);
-    let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
-    host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
     let mut input = PlanInput { guards: !args.no_guards, earlier, ..PlanInput::default() };
+    let mut corrected = BTreeSet::new();
     if !pauses.is_empty() {
-        let details = assembled.relations.into_iter().zip(std::iter::repeat(String::new()));
-        input.paused = paused_vertices(&pauses, &HostIndex::new(&whole, details, &assembled.exchange));
+        let details = assembled.relations.iter().cloned().zip(std::iter::repeat(String::new()));
+        let index = HostIndex::new(&whole, details, &assembled.exchange);
+        if let Some(running) = &running {
+            corrected = running.corrected(&pauses, &index, &whole, &assembled.relations);
+        }
+        if replacement.is_some_and(|it| it.ends_pauses) {
+            pauses = pauses.into_iter().flat_map(|pause| pause.without_corrected(&corrected, &index)).collect();
+        }
+        input.paused = paused_vertices(&pauses, &index);
     }
+    host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
     input.waiting = assembled.exchange.waiting;
     input.waiting.retain(|id, _| assembled.part.as_ref().is_none_or(|part| part.contains(id)));
-    let plan = runtime.block_on(async {
+    let mut plan = runtime.block_on(async {
         let plan = plan_graph(&graph, &input).await;
         mgmt_host::system::reaper::wait_for_stopping_groups().await;
         plan
     });
-    Ok(Some(GraphPlan { graph, plan, part: assembled.part.map(|part| part.summary), remnants, age }))
+    let changing = plan.changing(&graph);
+    let access = access_changes.review(&changing, &whole, &assembled.relations, &host);
+    let effects = PlannedEffects::of(&changing, &whole, &assembled.relations);
+    plan.warnings.extend(access.warnings.iter().cloned());
+    let part = assembled.part.map(|part| part.summary);
+    Ok(Some(GraphPlan { graph, plan, part, remnants, access, effects, corrected, age }))
 }
 
 fn read_options(
@@ -185,7 +210,7 @@ pub(super) fn print(
     args: &args::PlanArgs,
     style: ResultStyle,
 ) -> std::io::Result<String> {
-    let GraphPlan { graph, plan, part, remnants, age } = plan;
+    let GraphPlan { graph, plan, part, remnants, age, .. } = plan;
     if let Some((text, _)) = age {
         write!(out, "{}", style.fold(&format!("({text})")))?;
     }

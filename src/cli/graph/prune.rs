@@ -8,6 +8,7 @@ use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::prune::{
     GraphNumber, LedgerFile, PruneAnswer, PruneOptions, PruneProgress, PruneRequest, PruneStep, RemnantRecord,
 };
+use mgmt_agent::service::pauses::BootMoment;
 use mgmt_agent::settings::{GraphSource, RunSettings};
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::failure::{Exit, Failure};
@@ -18,6 +19,7 @@ use mgmt_fleet::prune_dialog::{self, PruneAnswers, PrunedHosts};
 use crate::cli::args::{PruneArgs, PruneChoice};
 use crate::cli::console::StandardStreams;
 use crate::cli::graph::source;
+use crate::cli::operate::confirm::open_apply;
 use crate::cli::operate::local::OperatedHost;
 use crate::cli::print::versioned;
 
@@ -55,6 +57,10 @@ pub(in crate::cli) fn answer(
     let services = source::local_host(&host_dir, &GraphSource::Empty, true)?;
     if request.step == PruneStep::List {
         return request.enter(&file, None, &services).map(PruneAnswer::listing);
+    }
+    // A rollback would restore the ledger.
+    if let Some(failure) = open_apply(host)?.and_then(|(open, _)| open.lock_failure(&BootMoment::now())) {
+        return Err(failure);
     }
     // An `apply` could describe the same things again meanwhile.
     let _no_apply = LockedHostDir::acquire(&host_dir, Some("apply"))?;

@@ -21,8 +21,8 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
     (
         "Operate this host",
         &[
-            "status", "recheck", "doctor", "events", "logs", "pause", "resume", "edit", "undo", "prune", "who", "page",
-            "metrics", "audit", "setup", "agent",
+            "status", "recheck", "doctor", "events", "logs", "pause", "resume", "edit", "undo", "confirm", "rollback",
+            "prune", "who", "page", "metrics", "audit", "setup", "agent",
         ],
     ),
     ("Many hosts", &["enroll", "deploy", "on", "label", "obey"]),

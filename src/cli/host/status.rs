@@ -23,6 +23,7 @@ use mgmt_fleet::advice::remote_form;
 use mgmt_fleet::reach::Subject;
 
 use crate::cli::args;
+use crate::cli::graph::apply::agent::outcome::status_line;
 use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
 
 /// Runs `mgmt status`.
@@ -95,6 +96,7 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
             counted(graph.edges, "edge")
         )),
     ];
+    lines.extend(status.site.iter().map(|site| style.fold(&Escaped(&status_line(site)).to_string())));
     lines.extend(health_lines(status, style));
     let deploy = status.deploy.iter().flat_map(crate::cli::deploy::obey::status_lines);
     lines.extend(deploy.map(|line| style.fold(&Escaped(&line).to_string())));

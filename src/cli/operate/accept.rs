@@ -1,5 +1,5 @@
 //! The questions about held removals, what an upgrade has changed, unfinished repairs and lost data: those of
-//! `mgmt resume --accept` and of `mgmt apply`.
+//! `mgmt confirm`, `mgmt resume --accept` and `mgmt apply`.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
@@ -35,8 +35,7 @@ pub(in crate::cli) fn confirmation_prompt(host_dir: &HostDir) -> Option<Confirma
 pub(super) fn accept_all(host: &OperatedHost, targets: &[ResourceSelector], yes: bool) -> Result<Exit, Failure> {
     let holds = Hold::find(host, targets)?;
     if holds.is_empty() {
-        let hint =
-            if ReachArgs::knows_a_fleet() { ". For other hosts, use `mgmt on HOSTS -- resume --accept`" } else { "" };
+        let hint = if ReachArgs::knows_a_fleet() { ". For other hosts, use `mgmt on HOSTS -- confirm`" } else { "" };
         return Err(Failure::new(Exit::Failed, format!("{NOTHING_TO_ACCEPT}{hint}")));
     }
     for hold in &holds {
@@ -58,11 +57,12 @@ pub(super) fn refuse_unconfirmed(host: &OperatedHost, resources: &[&IndexedResou
         return meant.try_for_each(|((id, _), entry)| print_line(format!("{id} is {}", entry.unfinished_text(id))));
     }
     held.into_iter().flat_map(|removal| Hold::Change(removal).record(host.name()).lines()).try_for_each(print_line)?;
-    Err(Failure::new(Exit::Failed, "this change is held for confirmation: add --accept to apply it"))
+    Err(Failure::new(Exit::Failed, "this change is held for confirmation: run `mgmt confirm` to apply it"))
 }
 
-fn accept(host: &OperatedHost, hold: &Hold, yes: bool) -> Result<(), Failure> {
-    let question = match hold {
+/// Fails for a hold that no confirmation can end.
+pub(super) fn question_for(hold: &Hold) -> Result<&'static str, Failure> {
+    Ok(match hold {
         Hold::Unfinished(_) => "Mark it as done, unless its check finds drift?",
         Hold::DataLoss(_) => "Is its data restored, or no longer needed?",
         Hold::Change(held) => match held.kind {
@@ -73,7 +73,11 @@ fn accept(host: &OperatedHost, hold: &Hold, yes: bool) -> Result<(), Failure> {
                 return Err(Failure::new(Exit::Graph, format!("{} {}", held.name(), held.reason())));
             }
         },
-    };
+    })
+}
+
+fn accept(host: &OperatedHost, hold: &Hold, yes: bool) -> Result<(), Failure> {
+    let question = question_for(hold)?;
     hold.record(host.name()).lines().into_iter().try_for_each(print_line)?;
     confirm(question, yes)?;
     hold.accept(host, &operator_name())

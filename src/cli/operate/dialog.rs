@@ -1,9 +1,11 @@
 //! Lines and questions for the operator. A closed pipe must not stop a command half way.
 
 use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::cli::print::ResultStyle;
 
@@ -65,16 +67,39 @@ pub(in crate::cli) fn asks(yes: bool) -> bool {
 
 /// Asks on a terminal, unless `yes` is given. Fails if the operator declines.
 pub(in crate::cli) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
-    if !asks(yes) {
-        return Ok(());
-    }
-    print_message(format_args!("{} [y/N] ", Escaped(question)));
+    if !asks(yes) || ask(question)? { Ok(()) } else { Err(declined()) }
+}
+
+pub(in crate::cli) fn declined() -> Failure {
+    Failure::new(Exit::Failed, "declined: nothing was changed")
+}
+
+/// Asks a question whose default answer is "no".
+pub(in crate::cli) fn ask(question: &str) -> Result<bool, Failure> {
+    let answer = read_answer(&format!("{question} [y/N]"))?;
+    Ok(matches!(&*answer.to_lowercase(), "y" | "yes"))
+}
+
+/// The next line, without surrounding spaces.
+pub(in crate::cli) fn read_answer(prompt: &str) -> Result<String, Failure> {
+    print_message(format_args!("{} ", Escaped(prompt)));
     let mut answer = String::new();
     io::stdin()
         .read_line(&mut answer)
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot read the answer: {error}")))?;
-    match &*answer.trim().to_lowercase() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Failed, "declined: nothing was changed")),
+    Ok(answer.trim().to_owned())
+}
+
+/// Like [`read_answer`]. `None` if the time passes, or the terminal is gone.
+pub(in crate::cli) fn read_answer_within(prompt: &str, time: Duration) -> Option<String> {
+    print_message(format_args!("{} ", Escaped(prompt)));
+    let stdin = io::stdin();
+    let timeout = Timespec::try_from(time).ok()?;
+    let mut answer = String::new();
+    let is_ready = poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&timeout)).is_ok_and(|count| count > 0);
+    if is_ready && stdin.read_line(&mut answer).is_ok_and(|length| length > 0) {
+        return Some(answer.trim().to_owned());
     }
+    print_message("\n");
+    None
 }

@@ -50,7 +50,9 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
         return Err(Failure::new(Exit::Unavailable, format!("{} {why}: {remedy}", path.display())));
     }
     let message = args.terms.message.clone().or_else(|| Some("mgmt edit".to_owned()));
-    let new_pause = || HostPause::new(target.clone(), args.terms.length, operator_name(), message.clone(), &index);
+    let new_pause = || {
+        HostPause::new(target.clone(), args.terms.length, operator_name(), message.clone(), &index).until_corrected()
+    };
     let earlier = host.pauses.in_force()?.into_iter().find(|pause| pause.is_same(&new_pause()));
     let renew = || host.store_pause(new_pause(), true);
     host.record_pause(&renew()?)?;

@@ -255,8 +255,10 @@ fn restore(
         );
     }
     confirm(&format!("Restore {}, and pause {target} for 24 h?", counted(chosen.len() as u64, "path")), yes)?;
-    let pause = host
-        .store_pause(HostPause::new(target, UNDO_PAUSE, operator_name(), Some("mgmt undo".to_owned()), &index), true)?;
+    let pause = host.store_pause(
+        HostPause::new(target, UNDO_PAUSE, operator_name(), Some("mgmt undo".to_owned()), &index).until_corrected(),
+        true,
+    )?;
     host.record_pause(&pause)?;
     wait_for_repairs(host, &resources)?;
     let (change, mut restored) = (UndoChange::begin(Some(store).filter(|_| !is_sensitive)), 0);

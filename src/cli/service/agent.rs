@@ -14,6 +14,7 @@ use mgmt_agent::settings::{GraphSource, RunSettings, ServiceStart};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
+use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_host::system::files::ignore_missing;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_mesh::MeshSettings;
@@ -74,6 +75,7 @@ pub(in crate::cli) fn run(
                 .then(|| MembershipMark::new(&settings_source.file, &host_dir).copied(may_be_clone)),
             ..run::mesh_settings(&mesh, settings.mesh.no_network, &host_dir, versions)?
         }),
+        timer_divisor: TimerDivisor::from_environment()?,
         mesh_converged: mesh.mesh_converged,
         known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),
         service: Some(ServiceStart {

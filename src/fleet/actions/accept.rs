@@ -1,15 +1,18 @@
-//! `mgmt on HOSTS -- resume --accept`: one signed command lists the holds, and further ones confirm exactly those.
+//! `mgmt on HOSTS -- confirm` and `resume --accept`: one signed command lists the holds, and further ones confirm exactly those.
 
 use std::collections::BTreeMap;
 
 use mgmt_agent::action::HostAction;
 use mgmt_agent::action::holds::{AcceptedHolds, HoldList, HoldRecord, NOTHING_TO_ACCEPT};
+use mgmt_agent::prune::PruneAnswer;
 use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use serde::Serialize;
 
 use crate::console::{Console, grouped};
+use crate::options::PruneChoice;
+use crate::prune_dialog;
 
 use super::hosts::{ActionOutcome, DIGESTS_IN_COMMAND_MAX, RemoteHosts, check_size};
 
@@ -21,36 +24,101 @@ struct AcceptRecord {
     /// The resources of the holds that were accepted.
     accepted: Vec<String>,
     problems: Vec<String>,
+    /// Only for `confirm` without a target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pruning: Option<PruneAnswer>,
 }
 
+/// `resume --accept`.
 pub fn run(
     mut hosts: RemoteHosts,
     targets: &[ResourceSelector],
     yes: bool,
     console: &dyn Console,
 ) -> Result<ActionOutcome, Failure> {
-    check_size(&targets)?;
-    let lists: BTreeMap<_, HoldList> = hosts.ask_all(HostAction::Holds { targets: targets.to_vec() })?;
+    let lists = list(&mut hosts, targets)?;
     let setbacks = hosts.take_setbacks();
-    let is_empty = |list: &HoldList| list.holds.is_empty() && list.unlisted == 0;
     if setbacks.is_empty() && lists.values().all(is_empty) {
         return Err(Failure::new(Exit::Failed, NOTHING_TO_ACCEPT));
     }
-    let lines = [grouped(&lists, |_, list| list_lines(list)), setbacks].concat();
+    show(&lists, setbacks, yes, console)?;
+    let confirmed = confirm(&mut hosts, &lists, targets, yes, console)?;
+    let records = report(&mut hosts, lists, &confirmed, console)?;
+    let exit = if records.values().all(|record| record.problems.is_empty()) { Exit::Done } else { Exit::Failed };
+    Ok(hosts.outcome(records, exit))
+}
+
+/// `confirm`: the holds, and without a target also the remnants that mgmt may remove. An exact name would extend that to
+/// pre-existing files.
+pub fn run_confirm(
+    mut hosts: RemoteHosts,
+    targets: &[ResourceSelector],
+    yes: bool,
+    console: &dyn Console,
+) -> Result<ActionOutcome, Failure> {
+    let lists = list(&mut hosts, targets)?;
+    let setbacks = hosts.take_setbacks();
+    let has_holds = !lists.values().all(is_empty);
+    if !targets.is_empty() && setbacks.is_empty() && !has_holds {
+        let failure = Failure::new(Exit::Failed, NOTHING_TO_ACCEPT);
+        return Err(failure.with_hint("For remnants, omit the resource, or use `mgmt on HOSTS -- prune`"));
+    }
+    show(&lists, setbacks, yes, console)?;
+    let mut confirmed = BTreeMap::new();
+    if yes || console.can_ask() {
+        confirmed = confirm(&mut hosts, &lists, targets, yes, console)?;
+    } else if has_holds {
+        console.line("nothing was confirmed: run this command at a terminal, or give a resource and --yes")?;
+    }
+    let mut records = report(&mut hosts, lists, &confirmed, console)?;
+    if targets.is_empty() {
+        let choice = PruneChoice { patterns: Vec::new(), keep: false, yes: false };
+        for (host, answer) in prune_dialog::run(&mut hosts, &choice, console)?.0 {
+            records.entry(host).and_modify(|record| record.pruning = Some(answer));
+        }
+    }
+    let has_problems =
+        |it: &AcceptRecord| !it.problems.is_empty() || it.pruning.as_ref().is_some_and(|it| !it.problems.is_empty());
+    let exit = if records.values().any(has_problems) { Exit::Failed } else { Exit::Done };
+    Ok(hosts.outcome(records, exit))
+}
+
+fn list(hosts: &mut RemoteHosts, targets: &[ResourceSelector]) -> Result<BTreeMap<String, HoldList>, Failure> {
+    check_size(&targets)?;
+    hosts.ask_all(HostAction::Holds { targets: targets.to_vec() })
+}
+
+const fn is_empty(list: &HoldList) -> bool {
+    list.holds.is_empty() && list.unlisted == 0
+}
+
+fn show(
+    lists: &BTreeMap<String, HoldList>,
+    setbacks: Vec<String>,
+    yes: bool,
+    console: &dyn Console,
+) -> Result<(), Failure> {
+    let lines = [grouped(lists, |_, list| list_lines(list)), setbacks].concat();
     // Nobody should confirm a list without seeing it.
     if console.wants_records() && console.can_ask() && !yes {
         lines.iter().for_each(|line| console.note(line));
     }
-    console.lines(lines)?;
-    let confirmed = confirm(&mut hosts, &lists, targets, yes, console)?;
+    console.lines(lines)
+}
+
+fn report(
+    hosts: &mut RemoteHosts,
+    lists: BTreeMap<String, HoldList>,
+    confirmed: &BTreeMap<String, Vec<String>>,
+    console: &dyn Console,
+) -> Result<BTreeMap<String, AcceptRecord>, Failure> {
     let record = |(host, list): (String, HoldList)| {
         let record = AcceptRecord::new(list, confirmed.get(&host).map(Vec::as_slice));
         (host, record)
     };
     let records: BTreeMap<_, _> = lists.into_iter().map(record).collect();
     console.lines([grouped(&records, |_, record| record.lines()), hosts.take_setbacks()].concat())?;
-    let exit = if records.values().all(|record| record.problems.is_empty()) { Exit::Done } else { Exit::Failed };
-    Ok(hosts.outcome(records, exit))
+    Ok(records)
 }
 
 /// Returns the digests that each host has accepted. A host that gave no answer is left out.
@@ -84,7 +152,7 @@ fn confirm(
 
 fn list_lines(list: &HoldList) -> Vec<String> {
     let lines: Vec<_> = list.holds.iter().flat_map(HoldRecord::lines).collect();
-    if lines.is_empty() && list.unlisted == 0 { vec!["nothing to accept".to_owned()] } else { lines }
+    if lines.is_empty() && list.unlisted == 0 { vec!["no held changes".to_owned()] } else { lines }
 }
 
 impl AcceptRecord {
@@ -106,7 +174,7 @@ impl AcceptRecord {
             let count = counted(list.unlisted, "more held change");
             problems.push(format!("{count} did not fit in the response: run the command again"));
         }
-        Self { list, accepted, problems }
+        Self { list, accepted, problems, pruning: None }
     }
 
     fn lines(&self) -> Vec<String> {

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use mgmt_agent::change::verification::RATE_LIMIT_WINDOW;
 use mgmt_agent::deploy::host::login::lockout_reason;
-use mgmt_agent::deploy::host::verification::RATE_LIMIT_WINDOW;
 use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_agent::deploy::records::{HostStage, LoginState, RolloutState};
 use mgmt_agent::deploy::signed::command::DeployDecision;

@@ -46,6 +46,8 @@ pub struct SiteOptions {
     pub identities: OperatorIdentities,
     /// Whether the run joins a mesh if the graph needs one. Then no default is used before the mesh has answered.
     pub follows_mesh: bool,
+    /// Whether files get a declaration digest too, which costs as much as hashing their contents.
+    pub digests_files: bool,
     /// Whether the graph is only checked. Then a failure with a value of another host is an error too.
     pub is_review: bool,
     /// Whether a module is checked by itself, as far as that needs no values, no host and no other graph file.

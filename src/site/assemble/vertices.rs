@@ -388,7 +388,8 @@ impl VertexBuilder<'_> {
         graph_paths: &Arc<GraphPaths>,
     ) -> (Option<BuiltResource>, Vec<ParamProblem>) {
         // Contents may be large, and a file is never unfinished. Only behind a window does its failure outlast a check.
-        if !declared.info.traits.writes_contents() || declared.times != AllowedTimes::default() {
+        let needs_digest = !declared.info.traits.writes_contents() || declared.times != AllowedTimes::default();
+        if needs_digest || self.options.site.digests_files {
             let digest = declared.params.digest_after_move(self.options.site.later_move.as_ref());
             let digits = u64::from_str_radix(&digest[..16], 16);
             declared.digest = DeclarationDigest(digits.expect("a digest is hexadecimal"));

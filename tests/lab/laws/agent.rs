@@ -87,7 +87,7 @@ fn count_processes(trial: &Trial<'_>, command: Option<&str>) -> usize {
 }
 
 fn confirm_data_loss(trial: &Trial<'_>, resource: &str) {
-    let command = format!("mgmt resume '{resource}' --accept");
+    let command = format!("mgmt confirm '{resource}'");
     retry_within(WAIT_MAX, || match trial.host.run("mgmt status --local") {
         (_, status) if status.contains(&command) => Ok(()),
         (_, status) => Err(with_log(trial, &format!("{resource} does not warn about its lost data: {status}"))),

@@ -112,7 +112,7 @@ fn a_rule_that_the_fourth_release_overlooked_is_deleted_only_after_confirmation(
     fs::copy(RELEASE_4.program(), host.path("/srv/old")).unwrap();
     host.sh("chmod +x /usr/local/bin/awk; /srv/old apply /srv/graph.yaml; ufw show added | grep 5432");
 
-    host.run_any(&["mgmt", "apply", "/srv/graph.yaml"]).shows(1, &["mgmt resume --accept"]);
+    host.run_any(&["mgmt", "apply", "/srv/graph.yaml"]).shows(1, &["mgmt confirm"]);
     host.sh("ufw show added | grep 5432; mgmt resume --accept --yes; mgmt apply /srv/graph.yaml");
     assert!(!host.sh("ufw show added").contains("5432"));
 }

@@ -40,10 +40,7 @@ fn an_agent_holds_what_the_rules_change_until_it_is_accepted() {
     site.start(". --hostname web1 --no-network").stop();
     let agent = site.start(". --hostname web1 --no-network");
     assert_eq!(files(&site), HELD);
-    assert_has(
-        &site.mgmt(["status"]).out,
-        &["file[out/ssl]", "file[out/everywhere]", "file[out/new]", "mgmt resume --accept"],
-    );
+    assert_has(&site.mgmt(["status"]).out, &["file[out/ssl]", "file[out/everywhere]", "file[out/new]", "mgmt confirm"]);
     assert_has(&site.ok("resume --accept"), &["another content", "accepted"]);
     mgmt_testkit::wait::wait_until("the changes are made", || files(&site) == ACCEPTED);
     agent.stop();
@@ -207,7 +204,7 @@ fn an_agent_holds_what_a_mended_rule_finds() {
     for is_edited in [true, false] {
         let site = left_with_a_lax_word("run . --hostname web1 --no-network --converged-timeout 0");
         let agent = site.start(". --hostname web1 --no-network");
-        assert_has(&site.mgmt(["status"]).out, &["word[a]", "mgmt resume --accept"]);
+        assert_has(&site.mgmt(["status"]).out, &["word[a]", "mgmt confirm"]);
         assert_eq!(site.read("a"), "lax");
         end_hold(&site, is_edited);
         site.wait_for_file("a", "right");

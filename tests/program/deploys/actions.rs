@@ -132,7 +132,7 @@ fn the_advice_for_held_removals_works_with_the_keys_of_a_deploy() {
     anna.run("deploy site").shows(0, &[]);
     anna.run("on * -- resume --accept").shows(1, &["nothing to accept"]);
     litter(&fleet, "web1", 0..1000);
-    let advice = "To continue: mgmt on web1 -- resume 'file[conf]' --accept";
+    let advice = "To continue: mgmt on web1 -- confirm 'file[conf]'";
     fleet.wait_until("the table has the advice", || anna.run("status").out.contains(advice));
     anna.run("on * -- status").shows(0, &[advice]);
     fleet.recipe("web1").run_command(["status", "--local"]).shows(0, &["To continue: mgmt resume 'file[conf]'"]);
@@ -204,7 +204,7 @@ fn a_host_that_rolled_back_is_retried_and_an_unfinished_command_is_accepted() {
     fs::remove_file(fleet.path("web1", "marker")).unwrap();
     anna.run("on web1 -- recheck").shows(1, &[]);
     // The advice outlasts a long error.
-    anna.run("on web1 -- recheck").shows(1, &["xx… To accept", "mgmt on web1 -- resume 'exec[migrate]' --accept"]);
+    anna.run("on web1 -- recheck").shows(1, &["xx… To accept", "mgmt on web1 -- confirm 'exec[migrate]'"]);
     anna.run("on web1 -- resume --accept").shows(1, &["no unfinished or recreated resource was specified"]);
     anna.run("on web1 -- resume exec[migrate] --accept")
         .shows(0, &["exec[migrate] failed: ", "accepted: exec[migrate]"]);

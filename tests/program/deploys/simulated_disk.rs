@@ -7,6 +7,7 @@ use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 
+use mgmt_agent::change::machine::HostStep;
 use mgmt_agent::deploy::host::directory::{DeployDirectory, RESTORE_POINT};
 use mgmt_agent::deploy::host::machine::DeployAction;
 use mgmt_agent::deploy::host::state::{HostDeployState, StateChange};
@@ -84,11 +85,13 @@ impl SimulatedDisk {
         match action {
             DeployAction::ShelveRestorePoint(version) => self.directory.shelve_restore_point(*version).unwrap(),
             DeployAction::DiscardRestorePoints => self.directory.discard_restore_points().unwrap(),
-            DeployAction::OpenRestorePoint => self.point.open(&self.directory.path(RESTORE_POINT)).unwrap(),
-            DeployAction::CloseRestorePoint => self.point.close(),
-            DeployAction::StopRepairs => self.running = None,
-            DeployAction::LoadNewVersion | DeployAction::LoadPreviousVersion => self.load(state),
-            DeployAction::Restore => {
+            DeployAction::Host(HostStep::OpenRestorePoint) => {
+                self.point.open(&self.directory.path(RESTORE_POINT)).unwrap()
+            }
+            DeployAction::Host(HostStep::CloseRestorePoint) => self.point.close(),
+            DeployAction::Host(HostStep::StopRepairs) => self.running = None,
+            DeployAction::LoadNewVersion | DeployAction::Host(HostStep::LoadPreviousVersion) => self.load(state),
+            DeployAction::Host(HostStep::Restore) => {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
                 let remarks = runtime.block_on(self.directory.restore(state, &[]));
                 assert!(!format!("{remarks:?}").contains("not restored"), "{remarks:?}");

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use mgmt_agent::change::machine::{ChangeEvent, HostStep, VerificationSample};
+use mgmt_agent::change::verification::{ReachOutcome, ResourceHealth};
 use mgmt_agent::deploy::host::choice::SiteOffer;
 use mgmt_agent::deploy::host::labels::PinnedLabels;
-use mgmt_agent::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, VerificationSample};
+use mgmt_agent::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment};
 use mgmt_agent::deploy::host::state::{HostAttributes, HostDeployState, StateChange, VerificationBaseline};
-use mgmt_agent::deploy::host::verification::{ReachOutcome, ResourceHealth};
 use mgmt_agent::deploy::records::{HostPermit, HostReport, HostStage, OfferReport};
 use mgmt_agent::deploy::signed::command::OperatorCommand;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
@@ -96,7 +97,9 @@ impl SimulatedHost {
     fn start_agent(&mut self, now: u64) -> SimulatedAgent {
         self.state.apply(&StateChange::CountStart, START_MS + 1000 * now);
         if let Some(disk) = &mut self.disk {
-            DeployMachine::before_start(&self.state).iter().for_each(|action| disk.perform(action, &self.state));
+            if let Some(step) = DeployMachine::before_start(&self.state) {
+                disk.perform(&DeployAction::Host(step), &self.state);
+            }
             disk.load(&self.state);
         }
         let machine = DeployMachine::new(&self.name);
@@ -143,7 +146,7 @@ impl SimulatedHost {
                 let is_known = agent.seen.as_ref() == Some(&world.offer) && !self.is_rechecked;
                 world.now < self.cut_until || (is_known && delay.is_none_or(|delay| waited < delay))
             }
-            DeployAction::Sample(delay) => waited < *delay,
+            DeployAction::Host(HostStep::Sample(delay)) => waited < *delay,
             _ => false,
         }
     }
@@ -207,15 +210,21 @@ impl SimulatedHost {
                 }
                 self.state.apply(&change, START_MS + 1000 * world.now);
             }
-            DeployAction::ArmRescue => self.has_rescue = true,
-            DeployAction::DisarmRescue => self.has_rescue = false,
+            DeployAction::Host(HostStep::ArmRescue) => self.has_rescue = true,
+            DeployAction::Host(HostStep::DisarmRescue) => self.has_rescue = false,
             DeployAction::LoadNewVersion => return DeployEvent::Loaded { changed: Default::default(), problem: None },
-            DeployAction::Sample(_) => return DeployEvent::Sampled(Box::new(self.sample(world))),
-            DeployAction::RunChecks => return DeployEvent::Checked(Ok(())),
-            DeployAction::CallMembers => return DeployEvent::Called(!is_cut_off),
-            DeployAction::ProbeReach if is_cut_off => return DeployEvent::Probed(ReachOutcome::Silent, None),
-            DeployAction::ProbeReach => return DeployEvent::Probed(ReachOutcome::Reached, None),
-            DeployAction::CheckProgram => return DeployEvent::ProgramChecked(Ok(false)),
+            DeployAction::Host(HostStep::Sample(_)) => return DeployEvent::Sampled(Box::new(self.sample(world))),
+            DeployAction::Host(HostStep::RunChecks) => return DeployEvent::Change(ChangeEvent::Checked(Ok(()))),
+            DeployAction::Host(HostStep::CallMembers) => return DeployEvent::Change(ChangeEvent::Called(!is_cut_off)),
+            DeployAction::Host(HostStep::ProbeReach) if is_cut_off => {
+                return DeployEvent::Change(ChangeEvent::Probed(ReachOutcome::Silent, None));
+            }
+            DeployAction::Host(HostStep::ProbeReach) => {
+                return DeployEvent::Change(ChangeEvent::Probed(ReachOutcome::Reached, None));
+            }
+            DeployAction::Host(HostStep::CheckProgram) => {
+                return DeployEvent::Change(ChangeEvent::ProgramChecked(Ok(false)));
+            }
             _ => {}
         }
         DeployEvent::Done
@@ -232,7 +241,7 @@ impl SimulatedHost {
         [fails.then_some(failures[self.group]), self.passing.filter(|_| is_early)]
     }
 
-    fn sample(&self, world: &HostSurroundings<'_>) -> VerificationSample {
+    fn sample(&self, world: &HostSurroundings<'_>) -> (VerificationSample, Option<SiteOffer>) {
         let [app, data] = self.obstacles(world);
         let reasons = [
             ("svc[app]", app),
@@ -249,6 +258,6 @@ impl SimulatedHost {
         resources.extend(self.disk.as_ref().filter(|disk| !disk.is_settled()).map(|_| resource("file[conf]", None)));
         let health = ResourceHealth::judge(&HealthFacts { conditions: Vec::new(), resources }, true);
         let offer = (world.now >= self.cut_until).then(|| world.offer.clone());
-        VerificationSample { offer, health, ..VerificationSample::default() }
+        (VerificationSample { health, ..VerificationSample::default() }, offer)
     }
 }

@@ -141,7 +141,7 @@ fn an_unfinished_command_fails_each_deploy() {
     }
     let edits = [graph.replace("false", "true"), graph.replace("half", "renamed")];
     for edited in &edits {
-        let out = deploy(&fleet, edited, "--plan").shows(0, &["no changes", "warning: ", "'exec[half]' --accept"]).out;
+        let out = deploy(&fleet, edited, "--plan").shows(0, &["no changes", "warning: ", "confirm 'exec[half]'"]).out;
         assert!(!out.contains("unverified"), "{out}");
     }
     fleet.recipe("lb1").run_command(["resume", "exec[half]", "--accept", "--yes"]).shows(0, &[]);

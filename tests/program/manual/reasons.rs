@@ -7,10 +7,9 @@ use mgmt_engine::reason::Reason;
 const fn words(reason: Reason) -> (&'static str, &'static str) {
     match reason {
         Reason::UnknownKey => ("an [unknown key](../reference/legacy-format.md#unknown-keys)", "you correct the graph"),
-        Reason::UpgradeHold => (
-            "an [mgmt upgrade](../upgrades.md#resources-that-are-held) would change it",
-            "`mgmt resume --accept`, or an edit",
-        ),
+        Reason::UpgradeHold => {
+            ("an [mgmt upgrade](../upgrades.md#resources-that-are-held) would change it", "`mgmt confirm`, or an edit")
+        }
         Reason::Value => (
             "a [value](../reference/authoring.md#waiting-for-unavailable-values) from another host is missing",
             "the value arrives",
@@ -33,7 +32,7 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
         Reason::ReportedOnlyError => ("drift that mgmt must not repair", "a check passes"),
         Reason::ReportedOnlyWarning => (
             "the same, but possibly intended; or a [recreated database](#a-database-was-recreated-empty)",
-            "a check passes; for a database, `mgmt resume RESOURCE --accept`",
+            "a check passes; for a database, `mgmt confirm RESOURCE`",
         ),
         Reason::Noop => ("[`noop`](#drift-is-reported-but-not-repaired)", "you remove it"),
         Reason::Unreadable => {
@@ -49,7 +48,7 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
         Reason::Shutdown => ("a [shutdown](#package-upgrades-and-shutdown)", "the next boot, or it is cancelled"),
         Reason::OpenWriter => ("another program is writing the file", "the file is closed, or idle for 30 s"),
         Reason::Removals => {
-            ("the [limit on removals](removing-resources.md#limit-on-removals)", "`mgmt resume RESOURCE --accept`")
+            ("the [limit on removals](removing-resources.md#limit-on-removals)", "`mgmt confirm RESOURCE`")
         }
         Reason::RunsLast => ("it is `pkg[mgmt]`", "other resources are idle"),
         Reason::Contested => ("it is [contested](#a-resource-keeps-changing)", "the backoff ends"),
@@ -57,7 +56,7 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
         Reason::InUse => ("an absent `user` is disabled, but has processes", "they end"),
         Reason::Unfinished => (
             "an [unfinished repair](#a-resource-stays-failed-after-an-unfinished-repair)",
-            "a successful repair, an edit, or `mgmt resume RESOURCE --accept`",
+            "a successful repair, an edit, or `mgmt confirm RESOURCE`",
         ),
     }
 }

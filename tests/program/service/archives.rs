@@ -23,7 +23,7 @@ fn many_uploads_hold_the_repair_and_survive_its_confirmation() {
     let host = blog("creates: version");
     host.shell("mkdir uploads; (cd uploads; touch -d 2001-01-01 $(seq 21)); mv uploads blog; rm blog/version");
     let _agent = host.service();
-    assert_has(&host.ok("status"), &["would remove 21 files", "mgmt resume 'archive[a]' --accept"]);
+    assert_has(&host.ok("status"), &["would remove 21 files", "mgmt confirm 'archive[a]'"]);
     assert_eq!(host.count("blog/uploads"), 21);
     assert_has(&host.ok("resume archive[a] --accept"), &["blog/uploads/21"]);
     wait_until("it is unpacked", || host.path("blog/version").exists());

@@ -21,7 +21,7 @@ fn a_marker_of_a_failed_command_is_no_success_until_an_operator_accepts_it() {
     let host = site(MIGRATION);
     host.write("runs", "");
     for _ in 0..2 {
-        assert_has(&host.ends(1, "apply graph.yaml").out, &["unfinished", "mgmt resume 'exec[migrate]' --accept"]);
+        assert_has(&host.ends(1, "apply graph.yaml").out, &["unfinished", "mgmt confirm 'exec[migrate]'"]);
     }
     assert_eq!(host.json("plan graph.yaml")["resources"][0]["reason"], "unfinished");
     host.ends(1, "resume --accept");

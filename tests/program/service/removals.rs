@@ -16,7 +16,7 @@ fn more_than_twenty_wait_and_consent_covers_only_the_shown_list() {
     let host = site(PURGING);
     host.shell("mkdir -p site/old; cp source/index site; cd site/old; touch $(seq 21)");
     let agent = host.service();
-    assert_has(&host.ok("status"), &["not converged", "would remove 21 files", "mgmt resume 'file[site]' --accept"]);
+    assert_has(&host.ok("status"), &["not converged", "would remove 21 files", "mgmt confirm 'file[site]'"]);
     assert_eq!((host.count("site/old"), &*host.read("later")), (21, "x"));
     host.ends(2, "status --check");
     host.ends(1, "resume file[site]");

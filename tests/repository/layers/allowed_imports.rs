@@ -26,6 +26,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
             (&["prune"], ImportAbove),
             (&["plan", "run_result", "settings", "upgrade"], ImportAbove),
             (&["action"], ImportAbove),
+            (&["change"], ImportAbove),
             (&["deploy"], ImportAbove),
             (&["handover"], ImportAbove),
             (&["run", "service_view"], ImportAbove),

@@ -39,7 +39,7 @@ impl Gate for UpgradeGate {
         };
         let text = format!(
             "the upgrade of mgmt found drift that the previous release ignored ({difference}). See `mgmt plan`. To \
-             continue: mgmt resume --accept"
+             continue: mgmt confirm"
         );
         let held = HeldChange {
             subject: question.id.to_string(),

@@ -1,4 +1,4 @@
-//! A change that waits for `mgmt resume --accept`, and its file in `held/`.
+//! A change that waits for `mgmt confirm`, and its file in `held/`.
 //!
 //! The released format has no field for the type of a hold. Zero bytes separate a name, a sentence and the items, and
 //! the type follows from how the name and the sentence start. Only this module knows those words. They are stored on

@@ -102,7 +102,7 @@ impl RemovalGuard {
         Deferral::new(
             Reason::Removals,
             match self.record_held(removal) {
-                Ok(()) => format!("{reason}. To continue: mgmt resume {quoted} --accept"),
+                Ok(()) => format!("{reason}. To continue: mgmt confirm {quoted}"),
                 Err(error) => format!("{reason}. The list cannot be saved in {}: {error}", self.directory.display()),
             },
         )

@@ -50,7 +50,7 @@ The resource fails and keeps the old directory if the new archive is empty or la
 
 Files that you or an application added or edited, such as uploads, disappear with the old directory. The plan lists
 them, and they count toward the removal limit (`meta.removals`, 20 for the agent). Above the limit, mgmt keeps the old
-directory until you confirm with `mgmt resume RESOURCE --accept`.
+directory until you confirm with `mgmt confirm RESOURCE`.
 
 mgmt backs up these files, whatever their size, and even if the resource is `sensitive`. `mgmt undo /srv/blog/uploads`
 restores the files below that path, for as long as other backups last (7 days by default). If a file cannot be backed

@@ -41,7 +41,7 @@ pub(in crate::kinds) fn wait_for_directory<D>(
         guard.record_held(&held).map_err(fault)?;
     }
     let remedy = format!(
-        "Check that the directory answers. To create a local account instead: mgmt resume {} --accept",
+        "Check that the directory answers. To create a local account instead: mgmt confirm {}",
         shell::quoted(&held.subject)
     );
     if host.single_run || !is_run {

@@ -63,7 +63,7 @@ runs once, after both. With `refreshonly`, `refreshcmd` always replaces `cmd`.
 
 Have your command create the `creates` path as its last step. If the command creates the path and then fails, later runs
 skip the command and keep reporting the failure. To retry, delete the `creates` path from the host. Alternatively,
-finish the work by hand and run `mgmt resume 'exec[NAME]' --accept`, which also notifies the resources in the command's
+finish the work by hand and run `mgmt confirm 'exec[NAME]'`, which also notifies the resources in the command's
 `notify`. A failed command also stays failed while `ifcmd` or `nifcmd` prevents it from running again.
 
 ## Environment and output

@@ -117,7 +117,7 @@ impl<'r> DataHistory<'r> {
         let resource = quoted(self.owner.id);
         Some(format!(
             "it {loss}. To restore its data, run `mgmt pause {resource}` and load a backup from before that time. \
-             Clear this warning with `mgmt resume {resource} --accept`, then end the pause with `mgmt resume {resource}`"
+             Clear this warning with `mgmt confirm {resource}`, then end the pause with `mgmt resume {resource}`"
         ))
     }
 }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::crashes::CRASHES_MAX;
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::lost_process::LostProcess;
+use super::nginx::NginxWorkers;
 use super::refresh_command::RefreshCommand;
 use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
@@ -29,9 +30,9 @@ const JOURNAL_BYTES_MAX: usize = 4 * 1024;
 const RELOADS_MAX: usize = 3;
 /// The value of `ExecMainCode` for a process that a signal has ended (`CLD_KILLED`).
 const ENDED_BY_SIGNAL: &str = "2";
-/// How long a service must run after its start in a run that ends soon.
+/// How long a service must run after its start, if somebody waits for the result.
 const SECOND_LOOK_DELAY: Duration = Duration::from_secs(1);
-/// How long it must run there after systemd has restarted it, and how often it is read meanwhile.
+/// How long it must then run after systemd has restarted it, and how often it is read meanwhile.
 const RESTARTED_RUN_MIN: Duration = Duration::from_secs(5);
 const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
 
@@ -250,10 +251,14 @@ impl Svc {
         }))
     }
 
-    /// Reads a service again some time after `action`. Only needed in a run that ends soon, because later events would
-    /// show a failure.
+    /// Whether somebody waits for the result. Otherwise, later events show a failure soon enough.
+    fn is_result_awaited(&self) -> bool {
+        self.host.single_run || self.host.safety.is_verifying()
+    }
+
+    /// Reads a service again some time after `action`, if somebody waits for the result.
     pub(super) async fn confirm_running(&self, action: &str, context: &ApplyContext) -> Result<(), Fault> {
-        if !self.host.single_run || !self.unit.ends_with(".service") {
+        if !self.is_result_awaited() || !self.unit.ends_with(".service") {
             return Ok(());
         }
         let before = self.manager().read_activity(&self.unit).await?;
@@ -280,8 +285,8 @@ impl Svc {
 
     /// Fails if the service keeps failing, although systemd restarts it each time.
     pub(super) async fn check_crashes(&self, unit: &SystemdUnit) -> Result<(), Fault> {
-        // A run that ends soon cannot count for a minute. It relies on the restarts that systemd has counted.
-        let was_restarted = self.host.single_run && self.restart_count().await?.is_some_and(|count| count != "0");
+        // Nobody should wait a minute for a result, so this then relies on the restarts that systemd has counted.
+        let was_restarted = self.is_result_awaited() && self.restart_count().await?.is_some_and(|count| count != "0");
         let limit = if was_restarted { 1 } else { CRASHES_MAX };
         let is_failing = || self.history.with_crashes(|crashes| crashes.are_at_least(limit, Instant::now()));
         let unit = if was_restarted && !is_failing() { &self.follow_young_run().await? } else { unit };
@@ -393,8 +398,12 @@ impl Svc {
         }
         // Between two automatic restarts, no process runs that could reload anything.
         if !unit.awaits_restart() && self.reload_suffices(unit).await? {
+            let nginx = NginxWorkers::of(self.manager(), &self.unit).await?;
             match self.run_job(JobType::Reload, "reload", context).await {
                 Ok(true) => {
+                    if let Some(nginx) = nginx {
+                        nginx.confirm_reload(context).await?;
+                    }
                     self.confirm_running("reload", context).await?;
                     return self.report_refresh("reloaded", unit).await;
                 }

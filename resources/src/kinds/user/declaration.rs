@@ -8,8 +8,8 @@ use mgmt_host::HostRef;
 use mgmt_host::system::paths::normalize_path;
 
 use crate::kind::{
-    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
-    ResourceRelations, Teardown, field,
+    BuildContext, BuiltResource, DeclaredLogin, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
+    PasswordState, ResourceRelations, Teardown, field,
 };
 use crate::kinds::common::account_fields;
 use crate::kinds::user::compare::{Desired, Expiry, is_own_home, primary_group};
@@ -84,7 +84,7 @@ any other parameter differs, or the user is not in a listed group of the directo
 getent reports an unreachable directory as a missing account, so mgmt remembers every user and group that a directory
 has returned on this host. If that account goes missing, mgmt does not create a local account, which would hide the
 real one. The agent waits for the directory, and `mgmt apply` fails. To create the account locally, run
-`mgmt resume 'user[NAME]' --accept`. mgmt cannot protect an account that it has never seen, so on a new host, order the
+`mgmt confirm 'user[NAME]'`. mgmt cannot protect an account that it has never seen, so on a new host, order the
 resource after the directory client's service.",
     watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. Ignores notifications.",
     undo: "However, both a rollback and `mgmt undo PATH` restore the authorized_keys file.",
@@ -355,5 +355,21 @@ fn relations(name: &str, absent: bool, desired: &Desired) -> ResourceRelations {
     let (home, uses) = (desired.home.clone(), keys.into_iter().collect());
     let has_home = desired.create_home.unwrap_or_else(|| home.as_deref().map_or(!desired.system, is_own_home));
     let writes_into = Vec::from_iter(has_home.then(|| home_of(name, desired)));
-    ResourceRelations { home, writes_into, uses, provides, wants, exclusive_name, ..ResourceRelations::default() }
+    let login = Some(Box::new(DeclaredLogin {
+        user: name.to_owned(),
+        shell: desired.shell.clone(),
+        primary_group: primary_group(desired),
+        password: desired.password.as_ref().map(PasswordState::of),
+        expiry_day: desired.expires.as_ref().and_then(|expiry| expiry.day),
+    }));
+    ResourceRelations {
+        home,
+        login,
+        writes_into,
+        uses,
+        provides,
+        wants,
+        exclusive_name,
+        ..ResourceRelations::default()
+    }
 }

@@ -112,8 +112,13 @@ fn group_name(group: &str, host: &HostServices) -> String {
 
 /// Whether an account's expiry date has passed. An unreadable date counts as none.
 pub(crate) fn has_expired(name: &str) -> bool {
+    expiry_day(name).is_ok_and(|day| day.is_some_and(has_begun))
+}
+
+/// Whether this day, counted from 1970-01-01, is today or in the past.
+pub(crate) fn has_begun(day: i64) -> bool {
     let today = Clock::wall().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / SECONDS_PER_DAY;
-    expiry_day(name).is_ok_and(|day| day.is_some_and(|day| day.unsigned_abs() <= today))
+    day.unsigned_abs() <= today
 }
 
 /// Whether sshd admits a key through the user's `authorized_keys2`. An unreadable configuration counts as the default.

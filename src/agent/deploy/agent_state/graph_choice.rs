@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use mgmt_site::assemble::AssembleOptions;
 use mgmt_site::host_choice::HostLabels;
-use mgmt_site::site_files::is_graph_directory;
+use mgmt_site::site_files::{graph_path, is_graph_directory};
 use tokio::sync::oneshot;
 
 use crate::deploy::signed::manifest::BundleId;
@@ -38,6 +38,20 @@ impl GraphChoice {
     /// A graph of the host itself, at an absolute path.
     pub(crate) fn watched(graph: PathBuf) -> Self {
         Self { shown: graph.display().to_string(), is_watched: true, ..Self::unpacked(graph) }
+    }
+
+    /// The graph that the agent's settings on disk select. That value becomes the running one, so it causes no restart.
+    /// Blocks.
+    pub(crate) fn reread_setting(settings: &mut RunSettings) -> Option<Self> {
+        let start = settings.service.as_mut()?;
+        let setting = start.source.load().settings().graph;
+        if let Some(running) = &mut start.settings {
+            running.graph.clone_from(&setting);
+        }
+        let choice = Self::watched(graph_path(&setting));
+        // The default directory need not exist.
+        let is_directory = !setting.exists() && setting.extension().is_some_and(|ending| ending == "d");
+        Some(if is_directory { Self { directory: setting, is_directory, ..choice } } else { choice })
     }
 
     /// A graph that does not exist.

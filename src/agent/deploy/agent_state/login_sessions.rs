@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::change::notes::LoginVerdict;
 use crate::content_hash::ContentHash;
-use crate::deploy::host::login::{LoginSession, LoginVerdict};
+use crate::deploy::host::login::LoginSession;
 use crate::deploy::messages::LoginSignal;
 
 pub(crate) struct LoginSessions {

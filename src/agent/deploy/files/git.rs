@@ -122,6 +122,24 @@ impl GitCheckout {
         Some(Self { directory: directory.to_owned(), commit: commit.concat().trim().to_owned() })
     }
 
+    /// The checkout that contains a directory or file, and whether anything at that path differs from its commit.
+    /// `None` outside of git, without a commit, or if git cannot be used.
+    pub fn containing(path: &Path) -> Option<(Self, bool)> {
+        let directory = if path.is_dir() { path } else { path.parent()? };
+        directory.ancestors().find(|above| above.join(".git").exists())?;
+        let pathspec = format!(":(literal){}", path.to_str()?);
+        // Without the first option, git would rewrite the operator's index as root.
+        let arguments = ["--no-optional-locks", "status", "--porcelain=v2", "--branch", "-z", "--", &pathspec];
+        let lines = git(directory, &arguments).inspect_err(|why| tracing::debug!("{why}")).ok()?;
+        let commit = lines.iter().find_map(|line| line.strip_prefix("# branch.oid "))?.get(..COMMIT_DIGITS)?;
+        let is_dirty = lines.iter().any(|line| !line.starts_with('#'));
+        Some((Self { directory: directory.to_owned(), commit: commit.to_owned() }, is_dirty))
+    }
+
+    pub fn commit(&self) -> &str {
+        &self.commit
+    }
+
     /// `commit` consists of hexadecimal digits.
     ///
     /// # Errors

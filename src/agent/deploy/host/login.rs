@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::change::notes::LoginVerdict;
 use crate::deploy::messages::LoginSignal;
 use crate::deploy::records::LoginState;
 
@@ -36,20 +37,6 @@ pub struct LoginSession {
     heard_at: Duration,
     /// That of the last new login, and whether no other one follows.
     result: Option<(Result<(), String>, bool)>,
-}
-
-/// What follows for the trial.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum LoginVerdict {
-    /// The command is at work.
-    #[default]
-    Pending,
-    /// It may come back. This wait does not count for the limit of the trial.
-    Absent,
-    /// The trial may end without a further login.
-    Released(LoginState),
-    /// The host goes back, for this reason.
-    Lost(String),
 }
 
 impl LoginSession {

@@ -1,27 +1,20 @@
 //! The state machine that takes one host through a deploy: plan, apply, verify, and keep or roll back. Pure: events in,
 //! actions out.
 //!
+//! It chooses the version and the moment, and leaves the verification and the rollback to a [`ChangeMachine`].
+//!
 //! `run/deploys/executor.rs` and the simulation both run it. They execute each list of actions in order. The first
-//! action that yields an event ends the list, and a list without such an action yields [`DeployEvent::Done`]. Each
-//! `mutant::is` is a deliberate defect that only the simulation's tests enable.
+//! action that yields an event ends the list, and a list without such an action yields [`DeployEvent::Done`].
 //!
-//! The host may crash between any two actions, and the machine then restarts from the saved state alone. Therefore:
-//!
-//! - The restore point exists before the verification is saved, and the verification is saved before the first change.
-//!   If the plan has changes, the rescue timer is started first too. It rolls back if the agent stops responding.
-//! - The decision to roll back is saved before anything is restored, unless the disk fails. Restoring is safe to
-//!   repeat.
-//! - No repairs run while files are being restored.
-//! - A restore point is deleted only when the saved state no longer needs it, or the host stops obeying the site.
+//! The host may crash between any two actions, and the machine then restarts from the saved state alone. So a restore
+//! point is deleted only when the saved state no longer needs it, or the host stops obeying the site.
 
 mod actions;
-mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use mgmt_consensus::mutant::{self, Mutant};
-
+use crate::change::machine::{ChangeEvent, ChangeMachine, HostStep, Protection};
 use crate::content_hash::ContentHash;
 use crate::deploy::records::{HostStage, OfferReport};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest};
@@ -31,8 +24,7 @@ use crate::obeyed_site::ObeyedSite;
 use super::choice::{OfferedVersion, SiteOffer, time_to_wait};
 use super::state::{HostDeployState, StateChange, VerificationBaseline};
 
-pub use actions::{DeployAction, DeployEvent, DeployMoment, VerificationSample};
-use watch::VerificationWatch;
+pub use actions::{DeployAction, DeployEvent, DeployMoment};
 
 /// The shortest delay before a waiting host plans a version again.
 pub const WAIT_DELAY: Duration = Duration::from_secs(3);
@@ -86,7 +78,7 @@ enum Phase {
     /// From claiming the permit to loading the version.
     Starting(Box<Candidate>),
     /// From loading the version until verification passes or fails: the stages `Applying` and `Verifying`.
-    Verifying(Box<VerificationWatch>),
+    Verifying(ChangeMachine),
 }
 
 /// The deploys of one agent, from its start.
@@ -103,11 +95,8 @@ pub struct DeployMachine {
 
 impl DeployMachine {
     /// What an agent does before its engine starts, when it has saved [`StateChange::CountStart`].
-    pub fn before_start(state: &HostDeployState) -> Option<DeployAction> {
-        match state.verification.as_ref()?.is_rolling_back {
-            true => Some(DeployAction::Restore),
-            false => (!mutant::is(Mutant::RestorePointNotReopened)).then_some(DeployAction::OpenRestorePoint),
-        }
+    pub fn before_start(state: &HostDeployState) -> Option<HostStep> {
+        ChangeMachine::before_start(state.stage()?)
     }
 
     /// The machine of this host. Its first event is [`DeployEvent::Done`].
@@ -118,13 +107,15 @@ impl DeployMachine {
     /// Returns the next actions. `state` has all changes that earlier actions have saved.
     pub fn handle(&mut self, event: DeployEvent, state: &HostDeployState, now: DeployMoment) -> Vec<DeployAction> {
         match (std::mem::take(&mut self.phase), event) {
-            (Phase::Verifying(mut watch), event) => {
-                let actions = watch.handle(event, state, now.elapsed);
-                if !watch.has_ended() {
-                    self.phase = Phase::Verifying(watch);
+            (Phase::Verifying(change), DeployEvent::Sampled(sampled)) => {
+                let (sample, offer) = *sampled;
+                match offer.and_then(|offer| offer.aborted_by(state)) {
+                    Some(by) => vec![DeployAction::Save(StateChange::Abort(by))],
+                    None => self.follow_change(change, ChangeEvent::Sampled(Box::new(sample)), state, now),
                 }
-                actions
             }
+            (Phase::Verifying(change), DeployEvent::Change(event)) => self.follow_change(change, event, state, now),
+            (Phase::Verifying(change), _) => self.follow_change(change, ChangeEvent::Done, state, now),
             (Phase::Planning(candidate), DeployEvent::Planned(report)) => self.planned(candidate, report, now),
             (Phase::Starting(candidate), DeployEvent::Claimed(Some(baseline))) => {
                 self.begin(candidate, baseline, state)
@@ -135,7 +126,8 @@ impl DeployMachine {
                     prepared.report = OfferReport::waiting(candidate.manifest.number, &why);
                     prepared.retry_at = now.elapsed + 3 * WAIT_DELAY;
                 }
-                [DeployAction::CloseRestorePoint, DeployAction::DisarmRescue]
+                ChangeMachine::abandon()
+                    .map(DeployAction::Host)
                     .into_iter()
                     .chain(self.skip_candidate(*candidate, now))
                     .collect()
@@ -161,23 +153,28 @@ impl DeployMachine {
     }
 
     fn resume(&mut self, state: &HostDeployState, now: DeployMoment) -> Vec<DeployAction> {
-        let Some(verification) = &state.verification else {
+        if state.verification.is_some() {
+            self.reported = None;
+            self.retry_at = None;
+        }
+        self.follow_change(ChangeMachine::default(), ChangeEvent::Done, state, now)
+    }
+
+    fn follow_change(
+        &mut self,
+        mut change: ChangeMachine,
+        event: ChangeEvent,
+        state: &HostDeployState,
+        now: DeployMoment,
+    ) -> Vec<DeployAction> {
+        let Some(open) = state.open_change(&self.host) else {
             return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))];
         };
-        (self.reported, self.retry_at) = (None, None);
-        if !verification.is_rolling_back {
-            self.phase = Phase::Verifying(Box::new(VerificationWatch::new(verification, &self.host, now.elapsed)));
-            return vec![DeployAction::Sample(Duration::ZERO)];
+        let actions = change.handle(event, &open, now.elapsed);
+        if change.is_verifying() {
+            self.phase = Phase::Verifying(change);
         }
-        let stop_repairs = (!mutant::is(Mutant::RestoredWhileRepairing)).then_some(DeployAction::StopRepairs);
-        let rest = [
-            DeployAction::CloseRestorePoint,
-            DeployAction::Restore,
-            DeployAction::LoadPreviousVersion,
-            DeployAction::Save(StateChange::FinishRollback),
-            DeployAction::DisarmRescue,
-        ];
-        stop_repairs.into_iter().chain(rest).collect()
+        actions.into_iter().map(DeployAction::from).collect()
     }
 
     fn open_round(
@@ -305,11 +302,11 @@ impl DeployMachine {
             Some(runs) => DeployAction::ShelveRestorePoint(runs.hash()),
             None => DeployAction::DiscardRestorePoints,
         };
-        let rescue = (report.changes > 0).then_some(DeployAction::ArmRescue);
+        let protection = if report.changes > 0 { Protection::Rescue } else { Protection::RestorePoint };
         let begin = DeployAction::Save(StateChange::Begin(Box::new((manifest, report, baseline))));
-        [make_room, DeployAction::OpenRestorePoint]
+        [make_room]
             .into_iter()
-            .chain(rescue)
+            .chain(ChangeMachine::prepare(protection).into_iter().map(DeployAction::Host))
             .chain([begin, DeployAction::LoadNewVersion])
             .collect()
     }

@@ -27,7 +27,7 @@ use crate::deploy::signed::manifest::POLICY_ITEMS_MAX;
 
 use super::login::lockout_reason;
 use super::state::{VerificationBaseline, VersionVerification};
-use super::verification::ReachOutcome;
+use crate::change::verification::ReachOutcome;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

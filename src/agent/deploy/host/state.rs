@@ -10,8 +10,9 @@ use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
 
 use super::labels::PinnedLabels;
-use super::login_groups::LoginGroups;
-use super::verification::VerificationRemainder;
+use crate::change::login_groups::LoginGroups;
+use crate::change::machine::{ChangeStage, OpenChange, restart_failure};
+use crate::change::verification::{VerificationPolicy, VerificationRemainder};
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::{ReachResult, VerificationPhase};
 use crate::deploy::records::{
@@ -25,8 +26,6 @@ use crate::deploy::signed::trust::SiteTrust;
 const REFUSED_MAX: usize = 64;
 /// A host can roll back through this many consecutive versions whose rollouts did not complete.
 const ROLLBACK_TARGETS_MAX: usize = 8;
-/// Verification fails if the agent starts more often than this during it.
-const VERIFICATION_STARTS_MAX: u32 = 3;
 
 /// The host's condition before a version's first change. Verification does not blame the version for earlier problems.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,6 +242,30 @@ impl HostDeployState {
         self.verification.as_ref().is_none_or(|verification| !verification.baseline.has_arrival)
     }
 
+    /// The stage of the version that is being applied, verified or rolled back.
+    pub fn stage(&self) -> Option<ChangeStage> {
+        let is_applying = self.last_applied.as_ref().is_some_and(|offer| offer.stage == HostStage::Applying);
+        Some(if self.verification.as_ref()?.is_rolling_back {
+            ChangeStage::RollingBack
+        } else if is_applying {
+            ChangeStage::Applying
+        } else {
+            ChangeStage::Soaking
+        })
+    }
+
+    /// That version as a change of `host`.
+    pub fn open_change(&self, host: &str) -> Option<OpenChange> {
+        let VersionVerification { manifest, baseline, starts, .. } = self.verification.as_ref()?;
+        let soak = manifest.soak_of(host, baseline.has_short_soak);
+        Some(OpenChange {
+            stage: self.stage()?,
+            policy: VerificationPolicy::for_deploy(soak, manifest.policy.limit(), baseline.mesh_port),
+            starts: *starts,
+            notes: self.last_applied.as_ref().map(|offer| offer.notes.clone()).unwrap_or_default(),
+        })
+    }
+
     /// The version whose graph should run: the one being verified, or else the last verified one.
     pub fn active(&self) -> Option<&Signed<DeployManifest>> {
         self.verification
@@ -289,12 +312,8 @@ impl HostDeployState {
         match change {
             StateChange::CountStart => {
                 self.verification.iter_mut().for_each(|verification| verification.starts += 1);
-                if self.verification.as_ref().is_some_and(|verification| verification.starts > VERIFICATION_STARTS_MAX)
-                {
-                    self.roll_back(
-                        &format!("the agent started {} times during verification", VERIFICATION_STARTS_MAX + 1),
-                        now_ms,
-                    );
+                if let Some(why) = self.verification.as_ref().and_then(|it| restart_failure(it.starts)) {
+                    self.roll_back(&why, now_ms);
                 }
             }
             StateChange::Begin(begun) => {

@@ -1,44 +1,5 @@
-//! The two sentences in a host's report that have a structure. Hosts of other releases send and read the same words, so
-//! do not reword them.
-
-use std::fmt;
-
-use serde::{Deserialize, Serialize};
-
-const SOAK_PREFIX: &str = "the end of its soak";
-
-/// What a verification is waiting for. `Display` gives the words that follow "waiting for".
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "String", into = "String")]
-pub enum VerificationWait {
-    /// The routine wait for the end of the soak. The string gives the duration, such as ` of 2 min`.
-    Soak(String),
-    Other(String),
-}
-
-impl fmt::Display for VerificationWait {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Soak(length) => write!(f, "{SOAK_PREFIX}{length}"),
-            Self::Other(text) => f.write_str(text),
-        }
-    }
-}
-
-impl From<String> for VerificationWait {
-    fn from(stored: String) -> Self {
-        match stored.strip_prefix(SOAK_PREFIX) {
-            Some(length) => Self::Soak(length.to_owned()),
-            None => Self::Other(stored),
-        }
-    }
-}
-
-impl From<VerificationWait> for String {
-    fn from(wait: VerificationWait) -> Self {
-        wait.to_string()
-    }
-}
+//! The sentence in which a host reports a rollback. Hosts of other releases send and read the same words, so do not
+//! reword it.
 
 /// When and why a host rolled back. A report has both in one string, such as `after 5 s: CAUSE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,10 +35,6 @@ mod tests {
 
     #[test]
     fn released_sentences_keep_their_meaning() {
-        let soak = VerificationWait::from("the end of its soak of 2 min".to_owned());
-        assert_eq!(soak, VerificationWait::Soak(" of 2 min".to_owned()));
-        assert_eq!(String::from(soak), "the end of its soak of 2 min");
-
         for (stored, seconds) in [("after 5 s: svc[a]: failed", 5), ("immediately: svc[a]: failed", 0)] {
             let reason = RollbackReason::decode(stored);
             assert_eq!(reason, RollbackReason { seconds, cause: "svc[a]: failed" });

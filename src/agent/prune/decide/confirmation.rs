@@ -105,7 +105,7 @@ impl Edit<'_> {
     fn shared_confirmation_reason(&self, ledger: &Ledger, host: &dyn HostView) -> Option<ConfirmationReason> {
         let (run, last) = (self.run, &ledger.graphs[&self.graph]);
         let resources: BTreeSet<_> = self.would_go(ledger).map(|entry| &entry.resource).collect();
-        let is_confirmed = run.occasion == Occasion::Labels || self.is_rollback;
+        let is_confirmed = matches!(run.occasion, Occasion::Labels | Occasion::Rollback) || self.is_rollback;
         let confirmation_reasons = [
             (run.completeness != Completeness::Complete, ConfirmationReason::Incomplete),
             (!last.prunes, ConfirmationReason::NoPruneKey),

@@ -6,22 +6,13 @@ use crate::prune::ledger::{ConfirmationReason, Departure, Entry, GraphNumber, Gr
 /// Each file that was ever applied would stay otherwise. Those that have changed last are kept.
 const UNNAMED_GRAPHS_MAX: usize = 100;
 
-/// Keeps what a new version changes, and puts it back for an older one. Returns whether the host goes back.
-pub(super) fn follow_version(ledger: &mut Ledger, run: &GraphRun, described: &Descriptions<'_>) -> bool {
+/// Returns whether the host rolls back. If 0.3.0 applied the failed version, this also restores the entries that it saved.
+pub(super) fn follow_version(ledger: &mut Ledger, run: &GraphRun) -> bool {
     let Some(version) = run.version.filter(|version| *version != ledger.version) else { return false };
     let is_rollback = version < std::mem::replace(&mut ledger.version, version);
     let own = ledger.graphs.iter().find(|(number, graph)| is_replaced(**number, graph, run)).map(|(number, _)| *number);
     let before = std::mem::take(&mut ledger.before_version);
-    let Some(own) = own else { return is_rollback };
-    if !is_rollback {
-        let stays = |entry: &Entry| {
-            entry.is_described_by(own)
-                && described.get(&*entry.object.name).is_some_and(|it| it.entry.object == entry.object)
-        };
-        ledger.before_version =
-            ledger.entries.values().filter(|it| it.claim(own).is_some() && !stays(it)).cloned().collect();
-        return false;
-    }
+    let Some(own) = own.filter(|_| is_rollback) else { return is_rollback };
     for mut entry in before {
         // The version may have had another name.
         entry.claims.iter_mut().filter(|it| !ledger.graphs.contains_key(&it.graph)).for_each(|claim| claim.graph = own);

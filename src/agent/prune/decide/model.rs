@@ -39,6 +39,8 @@ pub enum Occasion {
     Save,
     /// An operator has confirmed other labels.
     Labels,
+    /// `mgmt rollback` returns to an earlier site.
+    Rollback,
 }
 
 /// The person behind a run, as far as that is known.

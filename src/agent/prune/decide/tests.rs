@@ -283,24 +283,33 @@ fn an_undisturbed_host_equals_a_fresh_one_after_each_edit() {
 }
 
 #[test]
-fn going_back_restores_what_the_ledger_knew() {
-    let (mut ledger, mut host) = (Ledger::default(), ModelHost::default());
-    let (file, objects) = (
-        ModelFile { text: 1, is_made: true, is_changed: false },
-        [described(ManagedObject::at("/a".as_ref(), evidence(1)))],
-    );
-    let mut deploy = |version: u64, objects: &[Described], host: &ModelHost, seen: Sighting| {
+fn a_rollback_restores_what_the_ledger_knew_and_prunes_only_what_the_version_created() {
+    let mut ledger = Ledger::default();
+    let mut host = ModelHost::default();
+    let file = |path: &str| described(ManagedObject::at(path.as_ref(), evidence(1)));
+    let deploy = |ledger: &mut Ledger, version: u64, objects: &[Described], host: &ModelHost| {
         let run = GraphRun { runner: Runner::Service, version: Some(version), ..run_of(1, version as usize) };
-        let verdicts: Vec<_> = decide(&mut ledger, &run, objects, host).1.into_iter().map(|it| it.verdict).collect();
-        ledger.note("/a", seen);
-        verdicts
+        let remnants = decide(ledger, &run, objects, host).1;
+        Vec::from_iter(remnants.iter().map(|it| format!("{} {:?}", it.name(), it.verdict)))
     };
-    deploy(1, &objects, &host, Sighting::Origin(Origin::Created));
-    host.files.insert("/a".to_owned(), file);
-    assert_eq!(deploy(2, &[], &host, Sighting::Removed), [Verdict::Prune]);
-    // The restore point has brought the file back.
-    assert_eq!(deploy(1, &objects, &host, Sighting::Applied), []);
-    assert_eq!(deploy(3, &[], &host, Sighting::Removed), [Verdict::Prune]);
+    let create = |ledger: &mut Ledger, host: &mut ModelHost, path: &str| {
+        host.files.insert(path.to_owned(), ModelFile { text: 1, is_made: true, is_changed: false });
+        ledger.note(path, Sighting::Origin(Origin::Created));
+    };
+    deploy(&mut ledger, 1, &[file("/a")], &host);
+    create(&mut ledger, &mut host, "/a");
+    host.files.insert("/adopted".to_owned(), ModelFile { text: 1, is_made: false, is_changed: false });
+
+    let copy = ledger.clone();
+    assert_eq!(deploy(&mut ledger, 2, &[file("/adopted"), file("/new")], &host), ["/a Prune"]);
+    ledger.note("/a", Sighting::Removed);
+    create(&mut ledger, &mut host, "/new");
+
+    // The restore point brings `/a` back.
+    ledger.roll_back_to(copy);
+    assert_eq!(deploy(&mut ledger, 1, &[file("/a")], &host), ["/new Prune"]);
+    ledger.note("/new", Sighting::Removed);
+    assert_eq!(deploy(&mut ledger, 3, &[file("/b")], &host), ["/a Prune"]);
 }
 
 /// `anna` is a login, `anna:k` a key, and `anna+g` a membership.

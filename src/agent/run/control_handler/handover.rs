@@ -1,34 +1,40 @@
 //! The agent's end of the connection of `mgmt apply --agent`. [`crate::handover`] describes the exchange.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_base::control::ControlConnection;
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, verdict};
-use mgmt_engine::report::VertexState;
-use mgmt_host::system::paths::normalize_path;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::AgentControlHandler;
-use crate::deploy::agent_state::graph_choice::SiteSwitch;
+use crate::change::machine::{ChangeStage, FailureDecision};
+use crate::handover::applies::{ApplyOrder, FinalReport};
+use crate::handover::open_apply::ApplyProgress;
 use crate::handover::steps::HandoverStep;
+use crate::handover::terms::ApplyTerms;
 use crate::handover::{CopyDestination, HandoverReply, HandoverRequest, ResultWait, SiteOffer};
 use crate::progress::{PROGRESS_LOG_INTERVAL, progress_text};
-use crate::run_result::{RunEnding, RunResult};
+use crate::run_result::RunEnding;
+use crate::service::pauses::BootMoment;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Between two resources of a chain, nothing works for a moment. So the agent has to be idle this many times in a row.
-const IDLE_LOOKS: u32 = 3;
 
 async fn send(connection: &mut ControlConnection, reply: HandoverReply) -> Result<(), Failure> {
     connection.reply(Ok(to_json(reply))).await.map_err(|error| Failure::new(Exit::Unavailable, error))
+}
+
+fn other_release(error: &serde_json::Error) -> Failure {
+    Failure::new(Exit::Usage, format!("the agent runs another mgmt release: {error}"))
+}
+
+fn superseded() -> Failure {
+    Failure::new(Exit::TryAgain, "another `mgmt apply --agent` replaced this site")
 }
 
 impl AgentControlHandler {
@@ -37,17 +43,54 @@ impl AgentControlHandler {
         question: serde_json::Value,
         mut connection: ControlConnection,
     ) -> io::Result<()> {
-        let result = match serde_json::from_value(question) {
-            Ok(HandoverRequest::Offer(offer, wait)) => self.receive_site(offer, &wait, &mut connection).await,
-            Ok(HandoverRequest::Follow(wait)) => {
-                let events = self.records.attend(&wait.by, &self.events.follow(usize::MAX).0);
-                self.report_until_idle(events, &wait, &mut connection).await
-            }
-            Err(error) => Err(Failure::new(Exit::Usage, format!("the agent runs another mgmt release: {error}"))),
-        };
-        match result {
+        match self.serve_handover_request(question, &mut connection).await {
             Ok(()) => Ok(()),
             Err(failure) => connection.reply(Err(failure)).await,
+        }
+    }
+
+    async fn serve_handover_request(
+        &self,
+        question: serde_json::Value,
+        connection: &mut ControlConnection,
+    ) -> Result<(), Failure> {
+        match serde_json::from_value(question).map_err(|error| other_release(&error))? {
+            HandoverRequest::Offer(offer, wait) => self.receive_site(offer, &wait, connection).await,
+            HandoverRequest::Follow(wait) => {
+                let latest = self.applies.latest().0;
+                if wait.serial.is_some_and(|serial| serial < latest) {
+                    return Err(superseded());
+                }
+                let events = self.records.attend(&wait.by, &self.events.follow(usize::MAX).0);
+                self.report_apply(latest, events, &wait, connection).await
+            }
+            HandoverRequest::History => {
+                send(connection, HandoverReply::History(Box::new(block_in_place(|| self.applies.history())))).await
+            }
+            HandoverRequest::Decide { serial, decision, by } => {
+                self.decide(serial, decision, by)?;
+                send(connection, HandoverReply::Accepted).await
+            }
+            HandoverRequest::ConfirmLogin { by, connected_at } => {
+                let open = self.applies.open_apply();
+                let open = open.ok_or_else(|| Failure::new(Exit::Failed, "no change is waiting for a login"))?;
+                open.check_login(&by, connected_at)?;
+                self.applies.update_or_warn(|open| open.is_login_confirmed = true);
+                self.records.note("graph", format!("{by} confirmed a new login with version {}", open.version.number));
+                send(connection, HandoverReply::Accepted).await
+            }
+        }
+    }
+
+    fn decide(&self, serial: u64, decision: FailureDecision, by: String) -> Result<(), Failure> {
+        let open = self.applies.open_apply().filter(|open| open.terms.can_roll_back());
+        let stage = open.filter(|_| self.applies.latest().0 == serial).map(|open| open.stage);
+        match (stage, decision) {
+            (Some(ChangeStage::Failed), _) | (Some(_), FailureDecision::RollBack) => {
+                self.applies.execution.lock().decision.get_or_insert((decision, by));
+                Ok(())
+            }
+            _ => Err(Failure::new(Exit::Failed, "the answer came too late: the agent has already decided")),
         }
     }
 
@@ -58,74 +101,92 @@ impl AgentControlHandler {
         connection: &mut ControlConnection,
     ) -> Result<(), Failure> {
         let turn = self.handovers.take_turn().await?;
-        let Some(directory) = self.handovers.ask(|reply| HandoverStep::Admit(offer.clone(), reply)).await? else {
+        self.applies.check_unlocked()?;
+        let Some(site) = self.handovers.ask(|reply| HandoverStep::Admit(offer.clone(), reply)).await? else {
             return send(connection, HandoverReply::Restarting).await;
         };
-        let scratch = block_in_place(|| directory.scratch())?;
+        let scratch = block_in_place(|| site.scratch())?;
         let copy = scratch.path().join("site");
-        let managed = self.managed_paths_in(&directory.path);
-        let destination = CopyDestination {
+        let managed = self.managed_paths_in(&site.path);
+        let destination = block_in_place(|| CopyDestination {
             hostname: self.hostname.clone(),
             copy: copy.clone(),
-            site: directory.path.clone(),
+            site: site.path.clone(),
             managed: managed.clone(),
-        };
+            history: Some(Box::new(self.applies.history())),
+            running_graph: self.running_graph_in(&site.path),
+            hand_edits: self.applies.hand_edits(&managed),
+        });
         send(connection, HandoverReply::Ready(destination)).await?;
-        if !connection.finished().await {
-            block_in_place(|| drop(scratch));
-            return Ok(());
-        }
-        let note = format!("{} applied the site {}", wait.by, offer.origin.display());
+        let terms = match connection.read_line().await.as_deref() {
+            None => {
+                block_in_place(|| drop(scratch));
+                return Ok(());
+            }
+            // A command of 0.3.0 sends no terms.
+            Some("\n") => ApplyTerms::default(),
+            Some(line) => serde_json::from_str(line).map_err(|error| other_release(&error))?,
+        };
         let events = self.records.attend(&wait.by, &[]);
-        let staged = block_in_place(|| directory.stage(&copy, self.pruner.file.host_directory()))?;
-        let installed = self.handovers.ask(|reply| HandoverStep::Install(offer, staged.path.clone(), reply)).await;
-        let kept = block_in_place(|| staged.clean_up(scratch, &managed));
-        installed?;
-        self.records.note("graph", note);
+        let order = ApplyOrder { offer, terms, by: wait.by.clone(), site, scratch, copy, managed };
+        let serial = self.applies.order(order).await?;
         drop(turn);
-        send(connection, HandoverReply::Installed { kept }).await?;
-        self.report_until_idle(events, wait, connection).await
+        send(connection, HandoverReply::Installed { kept: None, serial: Some(serial) }).await?;
+        self.report_apply(serial, events, wait, connection).await
     }
 
-    fn managed_paths_in(&self, site: &Path) -> Vec<PathBuf> {
-        let (index, site) = (self.records.index(), normalize_path(site));
-        let paths = index.resources.iter().flat_map(|resource| &resource.paths);
-        let inside: BTreeSet<_> = paths.filter_map(|path| path.strip_prefix(&site).ok()).collect();
-        inside.into_iter().map(Path::to_owned).collect()
-    }
-
-    async fn report_until_idle(
+    /// Sends events and progress until the apply has ended, and then its result.
+    async fn report_apply(
         &self,
+        serial: u64,
         mut events: mpsc::Receiver<EventRecord>,
         wait: &ResultWait,
         connection: &mut ControlConnection,
     ) -> Result<(), Failure> {
         let start = Instant::now();
-        let mut progress_at = start + PROGRESS_LOG_INTERVAL;
-        let mut idle_looks = 0;
-        let mut has_settled_ledger = false;
-        let ending = loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            idle_looks = if self.has_work() { 0 } else { idle_looks + 1 };
+        let mut working_at = start + PROGRESS_LOG_INTERVAL;
+        let mut shown = std::mem::discriminant(&ApplyProgress::Applying);
+        let report = loop {
+            timeout(POLL_INTERVAL, self.applies.changed.notified()).await.ok();
+            let progress = self.applies.open_apply().map(|open| open.progress(&BootMoment::now()));
             self.forward_events(&mut events, connection).await?;
-            if idle_looks >= IDLE_LOOKS && (has_settled_ledger || !self.pruner.has_removals()) {
-                break RunEnding::Finished;
-            } else if idle_looks >= IDLE_LOOKS {
-                // The result must not list remnants that are gone.
-                self.deploys.switch(SiteSwitch::Prune).await.map_err(|why| Failure::new(Exit::Unavailable, why))?;
-                has_settled_ledger = true;
-                idle_looks = 0;
-            } else if wait.limit.is_some_and(|limit| start.elapsed() >= limit) && idle_looks == 0 {
-                break RunEnding::TimedOut;
-            } else if Instant::now() >= progress_at {
-                progress_at += PROGRESS_LOG_INTERVAL;
+            let is_applying = progress.as_ref().is_none_or(|progress| *progress == ApplyProgress::Applying);
+            if let Some(report) = self.ended_apply(serial) {
+                break report;
+            } else if wait.limit.is_some_and(|limit| start.elapsed() >= limit) {
+                break block_in_place(|| self.final_report(RunEnding::TimedOut));
+            } else if let Some(new) = progress.filter(|it| wait.wants_progress && std::mem::discriminant(it) != shown) {
+                shown = std::mem::discriminant(&new);
+                send(connection, HandoverReply::Progress(new)).await?;
+            } else if is_applying && Instant::now() >= working_at {
+                working_at = Instant::now() + PROGRESS_LOG_INTERVAL;
                 let text = progress_text(&self.snapshot(), Duration::ZERO).unwrap_or_default();
                 send(connection, HandoverReply::Working(text)).await?;
             }
         };
-        let finished = block_in_place(|| self.final_reply(ending, start.elapsed()));
         self.forward_events(&mut events, connection).await?;
-        send(connection, finished).await
+        let FinalReport { mut result, obstacles } = report;
+        let outcome = self.applies.latest().1;
+        if let Some(outcome) = outcome.filter(|it| it.serial == serial && result.ending == RunEnding::Finished) {
+            result.is_stuck |= outcome.reason.is_some();
+            if wait.wants_progress {
+                send(connection, HandoverReply::Outcome(Box::new(outcome))).await?;
+            }
+        }
+        send(connection, HandoverReply::Finished { result, obstacles }).await
+    }
+
+    /// `None` while the apply continues.
+    fn ended_apply(&self, serial: u64) -> Option<FinalReport> {
+        let execution = self.applies.execution.lock();
+        if execution.is_running {
+            return None;
+        }
+        let report = execution.report.clone().filter(|_| execution.serial == serial);
+        drop(execution);
+        // Verification ended before this agent started.
+        let now = || block_in_place(|| self.final_report(RunEnding::Finished));
+        report.or_else(|| (!self.has_work(&BTreeMap::new())).then(now))
     }
 
     async fn forward_events(
@@ -137,38 +198,6 @@ impl AgentControlHandler {
         while let Ok(event) = events.try_recv() {
             send(connection, HandoverReply::Event(event)).await?;
         }
-        match events.is_closed() {
-            true => Err(Failure::new(Exit::TryAgain, "another `mgmt apply --agent` replaced this site")),
-            false => Ok(()),
-        }
-    }
-
-    /// Unlike a single run, an agent waits forever for a missing disk or a flapping resource. Waiting is not work.
-    fn has_work(&self) -> bool {
-        let is_awaited = || {
-            let health = self.health();
-            verdict(&health, Consumer::Run).resources_with(Grade::Waits).any(|it| it.waits_for.is_empty())
-        };
-        let is_busy = !self.engine.is_settled() && (!self.engine.working().is_empty() || is_awaited());
-        // The graph may just have made a file that it reads.
-        is_busy || (self.refusal().is_none() && block_in_place(|| self.records.index().inputs.has_arrival()))
-    }
-
-    fn final_reply(&self, ending: RunEnding, duration: Duration) -> HandoverReply {
-        let vertices = self.snapshot().vertices;
-        let health = HealthFacts::new(self.conditions(), &vertices);
-        let verdict = verdict(&health, Consumer::Run);
-        let of_host = verdict.conditions.iter().filter(|(grade, _)| *grade >= Grade::Unmet);
-        let unmet = verdict.resources_with(Grade::Unmet).filter(|it| it.state != VertexState::Blocked);
-        HandoverReply::Finished {
-            obstacles: of_host.map(|(_, it)| it.to_string()).chain(unmet.map(ToString::to_string)).collect(),
-            result: RunResult::new(
-                &self.engine.graph_size().0,
-                (ending, duration),
-                &vertices,
-                &health,
-                self.remnants(),
-            ),
-        }
+        if events.is_closed() { Err(superseded()) } else { Ok(()) }
     }
 }

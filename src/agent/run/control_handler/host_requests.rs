@@ -18,6 +18,7 @@ use serde_json::Value;
 use crate::action::ActionHost as _;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::plan::{PlanAnswer, PlannedResult, plan_vertex};
+use crate::run::agent_conflicts::enforced_graph;
 use crate::service::http::{HttpAnswer, HttpRequest, StatusCode};
 use crate::service::metrics::AgentFigures;
 use crate::service::selector::ResourceSelector;
@@ -56,6 +57,10 @@ impl AgentControlHandler {
             }
             HostControlRequest::Recheck => self.recheck_everything().await.map(|()| Value::Null)?,
             HostControlRequest::Prune => to_json(self.prune_now().await?),
+            HostControlRequest::Enforced => {
+                self.applies.check_unlocked()?;
+                to_json(tokio::task::block_in_place(|| enforced_graph(self)))
+            }
             HostControlRequest::Metrics => self.metrics().await?.into(),
             HostControlRequest::Overview => to_json(self.overview().await),
             HostControlRequest::Summary => {

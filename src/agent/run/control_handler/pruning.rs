@@ -90,6 +90,7 @@ impl AgentControlHandler {
 
     pub(super) async fn prune_for(&self, operator: &str, request: &PruneRequest) -> Result<PruneAnswer, Failure> {
         // A rollback would restore the ledger.
+        self.applies.check_unlocked()?;
         if self.deploys.state().verification.is_some() {
             let message =
                 "the host is verifying a new version: try again when `mgmt deploy status` shows that it has finished";

@@ -3,12 +3,15 @@
 //! A warning means that something is not in force, and turns `status --check` to WARNING. A note is worth knowing, and
 //! leaves the check alone.
 
+use std::path::PathBuf;
+
 use mgmt_base::diagnostic::{Escaped, GraphProblems, Severity};
 use mgmt_base::plural::counted;
 use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::systemd::FailedPart;
 
 use super::AgentControlHandler;
+use crate::run::loading::at_source;
 
 const GRAPH_WARNINGS_MAX: usize = 5;
 const UNREAD_FILES_MAX: usize = 20;
@@ -32,10 +35,13 @@ impl AgentControlHandler {
         self.set_warning("unfinished", self.engine.load_failed_repairs().err());
     }
 
-    pub(in crate::run) fn set_graph_warnings(&self, problems: &GraphProblems) {
+    pub(in crate::run) fn set_graph_warnings(&self, problems: &GraphProblems, source: Option<&(PathBuf, PathBuf)>) {
         let mut warnings = problems.iter().filter(|problem| problem.severity == Severity::Warning);
-        let mut lines: Vec<_> =
-            warnings.by_ref().take(GRAPH_WARNINGS_MAX).map(|problem| problems.headline(problem)).collect();
+        let mut lines: Vec<_> = warnings
+            .by_ref()
+            .take(GRAPH_WARNINGS_MAX)
+            .map(|problem| at_source(problems.headline(problem), source))
+            .collect();
         if let more @ 1.. = warnings.count() {
             lines.push(format!("the graph has {}; `mgmt validate` shows all", counted(more as u64, "more warning")));
         }

@@ -10,52 +10,45 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, VerificationRole, verdict};
-use mgmt_base::wording::{EventCause, EventKind};
 use mgmt_engine::Id;
-use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
+use mgmt_engine::graph::diff::changed_declarations;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
-use mgmt_engine::resource::{Cause, CheckEffect};
-use mgmt_host::system::tools::Tool;
 use mgmt_mesh::queries::server::StatusProvider as _;
-use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
+use crate::change::checks::run_check;
+use crate::change::login_groups::LoginGroups;
+use crate::change::machine::{ChangeEvent, HostStep, VerificationSample};
+use crate::change::verification::ResourceHealth;
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::agent_state::{HostDeploys, RetryRequest};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::directory::RESTORE_POINT;
-use crate::deploy::host::login_groups::LoginGroups;
-use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, VerificationSample};
+use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment};
 use crate::deploy::host::reach::{call_members, closed_mesh_port, probe, reach_before, ssh_ports};
 use crate::deploy::host::state::{HostDeployState, StateChange, VerificationBaseline, VersionVerification};
-use crate::deploy::host::verification::ResourceHealth;
 use crate::deploy::records::{HostStage, OfferReport};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
-use crate::kinds::subject_of;
+use crate::run::changes::host::ChangedHost;
 use crate::run::control_handler::AgentControlHandler;
-use crate::service::selector::ResourceSelector;
+use crate::run::records::change_log::stopped_service;
 
 use super::follower::SiteFollower;
 
-const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const STANDSTILL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A slow sample lengthens the delay before the next by this factor, up to this.
 const SAMPLE_REST: (u32, Duration) = (10, Duration::from_secs(1));
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a report has failed, the trial continues this long without one.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
-/// How long going back waits for cancelled work, which may be that of a package tool, and then for the old graph.
-const CANCEL_WAIT: Duration = Duration::from_secs(600);
-const OLD_GRAPH_WAIT: Duration = Duration::from_secs(30);
 
 /// Executes the state machine's actions on this host.
 struct DeployExecutor {
     control: Arc<AgentControlHandler>,
+    host: ChangedHost,
     follower: SiteFollower,
     /// The number of repairs before the trial, if this process has begun it.
     changes_before: Option<u64>,
@@ -72,8 +65,9 @@ struct DeployExecutor {
 /// Runs until it is dropped.
 pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
     let (start, mut event, mut machine) = (Instant::now(), DeployEvent::Done, DeployMachine::new(&control.hostname));
-    let mut host = DeployExecutor {
+    let mut executor = DeployExecutor {
         control: Arc::clone(&control),
+        host: ChangedHost(Arc::clone(&control)),
         follower: SiteFollower::new(Arc::clone(&control)),
         changes_before: None,
         with_new_sources: BTreeSet::new(),
@@ -87,24 +81,13 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         let actions = machine.handle(event, &state, DeployMoment { elapsed: start.elapsed(), unix_ms: unix_ms() });
         event = DeployEvent::Done;
         for action in actions {
-            event =
-                Box::pin(host.perform(action)).await.unwrap_or_else(|failure| DeployEvent::Failed(failure.to_string()));
+            event = Box::pin(executor.perform(action))
+                .await
+                .unwrap_or_else(|failure| DeployEvent::Failed(failure.to_string()));
             if !matches!(event, DeployEvent::Done) {
                 break;
             }
         }
-    }
-}
-
-async fn run_check(check: &str) -> Result<(), String> {
-    // All members can read the reason, so the output goes only to the log of this host.
-    match Tool::new("sh").args(["-c", check]).within(CHECK_TIMEOUT).run().await {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => {
-            tracing::warn!("deploy: the check `{}` failed: {}", Escaped(check), Escaped(&output.last_lines()));
-            Err(format!("the check `{check}` failed ({})", output.status))
-        }
-        Err(fault) => Err(format!("the check `{check}` failed: {fault}")),
     }
 }
 
@@ -118,11 +101,11 @@ pub(super) async fn repeat_blocking_check(deploys: &HostDeploys) -> Option<Conte
 impl DeployExecutor {
     async fn perform(&mut self, action: DeployAction) -> Result<DeployEvent, Failure> {
         let control = Arc::clone(&self.control);
-        let (deploys, safety, directory) = (&control.deploys, &control.host.safety, &control.deploys.directory);
+        let deploys = &control.deploys;
+        let directory = &deploys.directory;
         let on_disk = |change: &dyn Fn() -> std::io::Result<()>| {
             block_in_place(change).map_err(|error| Failure::path("write", &directory.path(RESTORE_POINT), &error))
         };
-        let verification = || deploys.state().verification.expect("the machine asks for this during a trial");
         match action {
             DeployAction::AwaitOffer(delay) => {
                 self.events = None;
@@ -143,46 +126,48 @@ impl DeployExecutor {
             DeployAction::ShelveRestorePoint(version) => on_disk(&|| directory.shelve_restore_point(version))?,
             DeployAction::DiscardRestorePoints => on_disk(&|| directory.discard_restore_points())?,
             DeployAction::DiscardFiles if let Some(node) = deploys.mesh.node() => deploys.tidy(&node).await,
-            DeployAction::OpenRestorePoint => on_disk(&|| safety.restore_point.open(&directory.path(RESTORE_POINT)))?,
-            DeployAction::CloseRestorePoint => safety.restore_point.close(),
-            DeployAction::ArmRescue if let Some(rescue) = &deploys.rescue => rescue.arm().await?,
-            DeployAction::DisarmRescue if let Some(rescue) = &deploys.rescue => {
-                // The timer removes itself when it finds no trial.
-                rescue.disarm().await.unwrap_or_else(|failure| tracing::warn!("deploy: {failure}"));
-            }
-            DeployAction::DiscardFiles | DeployAction::ArmRescue | DeployAction::DisarmRescue => {}
-            DeployAction::LoadNewVersion => return Ok(self.load_for_verification(&verification().manifest).await),
-            DeployAction::Sample(delay) => {
-                return Ok(DeployEvent::Sampled(Box::new(self.sample(&verification(), delay).await)));
-            }
-            DeployAction::RetryFailed => self.retry_failed(&verification()),
-            DeployAction::RunChecks => {
-                self.repeat_health_checks();
-                return Ok(DeployEvent::Checked(
-                    self.run_checks(&verification().manifest, CheckTime::AfterChange).await,
-                ));
-            }
-            DeployAction::CallMembers => {
-                return Ok(DeployEvent::Called(
-                    call_members(deploys.mesh.node().as_deref(), &verification().baseline).await,
-                ));
-            }
-            DeployAction::ProbeReach => return Ok(self.probe(&verification()).await),
-            DeployAction::CheckProgram => {
-                let restarts = self.check_program().await;
-                let refusal = control.refusal().filter(|_| restarts == Ok(false));
-                return Ok(DeployEvent::ProgramChecked(refusal.map_or(restarts, Err)));
-            }
-            DeployAction::StopRepairs => self.stop_repairs(&verification()).await,
-            DeployAction::Restore => {
-                let pauses = control.pauses.in_force();
-                deploys.restore(&pauses).await?;
-            }
-            DeployAction::LoadPreviousVersion => self.load_earlier().await?,
+            DeployAction::DiscardFiles => {}
+            DeployAction::LoadNewVersion => return Ok(self.load_for_verification(&self.verification().manifest).await),
+            DeployAction::Host(step) => return self.perform_step(step).await,
             DeployAction::LoadOwnGraph => {
                 let loaded = deploys.switch(SiteSwitch::Load(None)).await;
                 loaded.err().iter().for_each(|why| tracing::debug!("deploy: cannot run the local graph: {why}"));
             }
+        }
+        Ok(DeployEvent::Done)
+    }
+
+    fn verification(&self) -> VersionVerification {
+        self.control.deploys.state().verification.expect("the machine asks for this during a verification")
+    }
+
+    async fn perform_step(&mut self, step: HostStep) -> Result<DeployEvent, Failure> {
+        let control = Arc::clone(&self.control);
+        let yields = |event| Ok(DeployEvent::Change(event));
+        match step {
+            HostStep::OpenRestorePoint => self.host.open_restore_point(RESTORE_POINT)?,
+            HostStep::CloseRestorePoint => self.host.close_restore_point(),
+            HostStep::ArmRescue => self.host.arm_rescue().await?,
+            HostStep::DisarmRescue => self.host.disarm_rescue().await,
+            HostStep::Sample(delay) => {
+                return Ok(DeployEvent::Sampled(Box::new(self.sample(&self.verification(), delay).await)));
+            }
+            HostStep::RetryFailed => self.retry_failed(&self.verification()),
+            HostStep::RunChecks => {
+                self.host.repeat_observations();
+                let result = self.run_checks(&self.verification().manifest, CheckTime::AfterChange).await;
+                return yields(ChangeEvent::Checked(result));
+            }
+            HostStep::CallMembers => {
+                let node = control.deploys.mesh.node();
+                return yields(ChangeEvent::Called(call_members(node.as_deref(), &self.verification().baseline).await));
+            }
+            HostStep::ProbeReach => return yields(self.probe(&self.verification()).await),
+            HostStep::CheckProgram => return yields(ChangeEvent::ProgramChecked(self.host.check_program().await)),
+            HostStep::AwaitDecision => unreachable!("a deploy rolls back each failure immediately"),
+            HostStep::StopRepairs => self.stop_repairs(&self.verification()).await,
+            HostStep::Restore => control.deploys.restore(&control.pauses.in_force()).await?,
+            HostStep::LoadPreviousVersion => self.load_earlier().await?,
         }
         Ok(DeployEvent::Done)
     }
@@ -213,19 +198,12 @@ impl DeployExecutor {
         self.control.records.note("deploy", text);
     }
 
-    /// Their own interval may be longer than the soak. The next sample finds them busy, or has their results.
-    fn repeat_health_checks(&self) {
-        let graph = self.control.engine.graph();
-        let observes = |number: usize| graph.vertices()[number].resource.traits().check_effect == CheckEffect::Observes;
-        self.control.engine.recheck(|id, _| graph.number(id).is_some_and(observes));
-    }
-
     async fn run_checks(&self, manifest: &DeployManifest, time: CheckTime) -> Result<(), String> {
         let labels = self.control.options().site.facts.labels;
         let mut failure = None;
         for check in manifest.policy.checks_for(&self.control.hostname, &labels, time) {
             if let Err(why) = run_check(&check).await {
-                failure = Some((check, why));
+                failure = Some((check, why.to_string()));
                 break;
             }
         }
@@ -236,13 +214,13 @@ impl DeployExecutor {
         why.map_or(Ok(()), Err)
     }
 
-    async fn probe(&self, verification: &VersionVerification) -> DeployEvent {
+    async fn probe(&self, verification: &VersionVerification) -> ChangeEvent {
         let node = self.control.deploys.mesh.node();
         let (ports, mesh) = tokio::join!(
             probe(node.as_deref(), verification),
             closed_mesh_port(node.as_deref(), &verification.baseline)
         );
-        DeployEvent::Probed(ports, mesh)
+        ChangeEvent::Probed(ports, mesh)
     }
 
     /// `None` if the permit has changed.
@@ -309,21 +287,19 @@ impl DeployExecutor {
         let (control, old_graph) = (&self.control, self.control.engine.graph());
         self.changes_before = Some(control.counters.changes());
         let loaded = control.deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
-        let graph = control.engine.graph();
-        let differences = graph.vertices().iter().zip(diff_graphs(&old_graph, &graph).vertices);
-        // The stand-ins of two declarations that wait for the same value are equal.
-        let declared = |id| old_graph.number(id).map(|number| old_graph.vertices()[number].declaration);
-        let changed = differences
-            .filter(|(new, diff)| !matches!(diff, VertexDiff::Kept(_)) || declared(&new.id) != Some(new.declaration));
-        let changed: BTreeSet<_> = changed.map(|(vertex, _)| vertex.id.to_string()).collect();
+        let changed = changed_declarations(&old_graph, &control.engine.graph());
         let files = || block_in_place(|| control.deploys.changed_files(manifest.files));
         self.with_new_sources =
             control.records.index().inputs.readers_of(&control.deploys.directory.path("site"), files);
-        self.with_new_sources.retain(|id| !changed.contains(&id.to_string()));
-        DeployEvent::Loaded { changed, problem: loaded.err() }
+        self.with_new_sources.retain(|id| !changed.contains(id));
+        DeployEvent::Loaded { changed: changed.iter().map(Id::to_string).collect(), problem: loaded.err() }
     }
 
-    async fn sample(&mut self, verification: &VersionVerification, delay: Duration) -> VerificationSample {
+    async fn sample(
+        &mut self,
+        verification: &VersionVerification,
+        delay: Duration,
+    ) -> (VerificationSample, Option<SiteOffer>) {
         if !delay.is_zero() {
             sleep(delay.max((self.sample_cost * SAMPLE_REST.0).min(SAMPLE_REST.1))).await;
         }
@@ -332,10 +308,11 @@ impl DeployExecutor {
             login: deploys.logins.verdict(verification.manifest.hash()),
             ..VerificationSample::default()
         };
+        let mut offer = None;
         if let Some((node, site)) =
             deploys.mesh.node().zip(deploys.obedience()).filter(|_| Instant::now() >= self.report_at)
         {
-            sample.offer = deploys.read_offer(&node, &site).ok();
+            offer = deploys.read_offer(&node, &site).ok();
             if !self.follower.report(&node, site.id).await {
                 self.report_at = Instant::now() + REPORT_INTERVAL;
             }
@@ -345,7 +322,7 @@ impl DeployExecutor {
         let refusal =
             verdict(&facts, Consumer::Verification).conditions_with(Grade::Critical).next().map(ToString::to_string);
         sample.refusal = deploys.damage.lock().clone().or(refusal);
-        sample.health = ResourceHealth::judge(&facts, self.has_changed()).filter(|_| !self.is_all_paused());
+        sample.health = ResourceHealth::judge(&facts, self.has_changed()).filter(|_| !self.host.is_all_paused());
         // The graph may just have made a file that it reads.
         if let Some(health) = sample.health.as_mut().filter(|health| health.unsettled.is_none()) {
             health.unsettled =
@@ -353,29 +330,11 @@ impl DeployExecutor {
         }
         let events = self.events.get_or_insert_with(|| control.events().follow(0).1);
         while let Ok(event) = events.try_recv() {
-            let has_stopped = Id::parse(&event.resource).is_some_and(|id| subject_of(&id) == Subject::Unit)
-                && event.cause == Some(EventCause::Local(Cause::Drift))
-                && event.event == EventKind::Changed;
-            if has_stopped
-                && !verification.baseline.ignored.contains(&event.resource)
-                && let Some(drift) = event.drift
-            {
-                sample.stopped.push((event.resource, drift));
-            }
+            let stopped = stopped_service(&event);
+            sample.stopped.extend(stopped.filter(|(service, _)| !verification.baseline.ignored.contains(service)));
         }
         self.sample_cost = start.elapsed();
-        sample
-    }
-
-    /// Returns whether the service is about to start again. A program that is not usable is replaced by the old one.
-    async fn check_program(&self) -> Result<bool, String> {
-        let deploys = &self.control.deploys;
-        deploys.switch(SiteSwitch::CheckProgram).await.map_err(|why| {
-            match deploys.rescue.as_ref().map(|rescue| block_in_place(|| rescue.restore_program())) {
-                Some(Err(failure)) => format!("{why}; {failure}"),
-                _ => why,
-            }
-        })
+        (sample, offer)
     }
 
     fn has_changed(&self) -> bool {
@@ -412,10 +371,6 @@ impl DeployExecutor {
         self.control.engine.recheck(|id, _| failed.contains(&id.to_string()));
     }
 
-    fn is_all_paused(&self) -> bool {
-        self.control.pauses.in_force().iter().any(|pause| pause.target == ResourceSelector::Everything)
-    }
-
     /// Returns whether the confirmation is stored.
     fn accept_removal(&self, resource: &str) -> bool {
         let Some(guard) = &self.control.host.safety.removals else { return false };
@@ -433,14 +388,11 @@ impl DeployExecutor {
         let why = deploys.state().last_applied.map(|offer| offer.why).unwrap_or_default();
         tracing::error!("deploy: rolling back from version {} {}", verification.manifest.number, Escaped(&why));
         *deploys.offer.lock() = None;
-        while self.is_all_paused() {
-            sleep(STANDSTILL_POLL_INTERVAL).await;
-        }
-        drop(deploys.switch(SiteSwitch::Clear).await);
+        self.host.stop_graph().await;
         if let Some(node) = deploys.mesh.node() {
             self.follower.report(&node, verification.manifest.site).await;
         }
-        self.wait_until_idle(CANCEL_WAIT).await;
+        self.host.wait_for_cancelled_work().await;
     }
 
     async fn load_earlier(&self) -> Result<(), Failure> {
@@ -453,23 +405,7 @@ impl DeployExecutor {
                 deploys.save(&StateChange::AppendReason(format!("not restored: {problem}")))?;
             }
         }
-        self.wait_until_idle(OLD_GRAPH_WAIT).await;
-        safety.set_repeats_no_commands(false);
-        // The engine was empty before, so each change is the work of the earlier graph.
-        let vertices = self.control.snapshot().vertices;
-        let accounts = vertices.iter().filter(|it| it.changes > 0 && subject_of(&it.id) == Subject::Account);
-        match &*some_of(accounts.map(|it| &it.id)) {
-            "" => Ok(()),
-            names => {
-                deploys.save(&StateChange::AppendReason(format!("accounts reverted, with any revoked access: {names}")))
-            }
-        }
-    }
-
-    async fn wait_until_idle(&self, limit: Duration) {
-        let (deadline, engine) = (Instant::now() + limit, &self.control.engine);
-        while (engine.convergence().0.is_none() || !engine.working().is_empty()) && Instant::now() < deadline {
-            sleep(IDLE_POLL_INTERVAL).await;
-        }
+        let remark = self.host.settle_previous_graph().await;
+        remark.map_or(Ok(()), |remark| deploys.save(&StateChange::AppendReason(remark)))
     }
 }

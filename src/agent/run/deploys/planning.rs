@@ -19,17 +19,17 @@ use mgmt_resources::remnants::is_removal;
 use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
 use tokio::task::block_in_place;
 
+use crate::change::unloaded_files::unloaded_sshd_config;
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::deploy::host::labels::change_labels;
-use crate::deploy::host::sshd_config::unloaded_sshd_config;
 use crate::deploy::messages::{HostPlan, PlanAdditions, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::{KINDS, is_command};
 use crate::plan::entries::{PlanEntry, PlanMark};
 use crate::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
-use crate::prune::{self, Occasion, Operator, PruneOptions, RemnantList};
+use crate::prune::{self, AccessChanges, Occasion, Operator, PruneOptions, RemnantList};
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
@@ -134,6 +134,7 @@ impl AgentControlHandler {
         pause
             .map(ToString::to_string)
             .or_else(|| self.pauses.state().problem())
+            .or_else(|| self.applies.check_unlocked().err().map(|failure| failure.to_string()))
             .or_else(|| self.host.noop.then(|| "the agent runs in dry-run mode (`noop`)".to_owned()))
     }
 
@@ -142,7 +143,7 @@ impl AgentControlHandler {
         let _planning = self.deploys.planning.lock().await;
         let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
         let graph = self.engine.graph();
-        let planned = PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None };
+        let planned = PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None, access: None };
         let plan = self.plan_graph(&planned, &[], true, reader).await?;
         Ok(disclosure::fit(plan.with_remnants(&block_in_place(|| self.pruner.remnants()))))
     }
@@ -197,20 +198,21 @@ impl AgentControlHandler {
             applied_as: graph.map(|it| Path::new(&absolute(&directory.path("site"))).join(it)),
             ..given
         };
-        let remnants =
+        let (remnants, access) =
             block_in_place(|| prune::plan(&self.pruner.file, &mut assembled, (&site, &options), &self.host, &given))?;
         let mut plan = match &assembled.graph {
             Some(graph) => {
                 let index = HostIndex::new(
                     graph,
-                    assembled.relations.into_iter().zip(std::iter::repeat(String::new())),
+                    assembled.relations.iter().cloned().zip(std::iter::repeat(String::new())),
                     &assembled.exchange,
                 );
                 let files = || bundle.map_or_else(Vec::new, |it| block_in_place(|| self.deploys.changed_files(it)));
                 let changed = Some(&self.redeclared(graph) | &index.inputs.readers_of(&top, files));
                 let file = given.applied_as.as_deref().or(site.path());
                 let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), file);
-                let planned = PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed };
+                let access = Some((&access, &assembled.relations[..]));
+                let planned = PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed, access };
                 self.plan_graph(&planned, &[owner], guards, reader).await?
             }
             None => {
@@ -298,6 +300,10 @@ impl AgentControlHandler {
             entry.text.push_str(" (not caused by this version)");
         }
         entries.extend(shares.iter().map(|name| share_entry(name)));
+        let review = |(access, relations): (&AccessChanges, _)| {
+            block_in_place(|| access.review(&plan.changing(graph), graph, relations, &self.host)).warnings
+        };
+        let lockouts = planned.access.map(review).unwrap_or_default();
         Ok(HostPlan {
             waits,
             is_quiet: snapshot.quiet_since.is_some() && !present.values().any(ResourceFacts::is_wrong),
@@ -309,7 +315,7 @@ impl AgentControlHandler {
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
             unverified: unverified.iter().collect(),
             has_forecast: true,
-            warnings: plan.warnings.into_iter().take(NAMES_MAX).collect(),
+            warnings: lockouts.into_iter().chain(plan.warnings).take(NAMES_MAX).collect(),
             entries: Some(entries),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
         })

@@ -197,6 +197,8 @@ impl RebootTask {
         let verdict = verdict(&health, Consumer::Reboot);
         if control.deploys.state().verification.is_some() {
             return Some("deploy verification to finish".to_owned());
+        } else if control.applies.open_apply().is_some() {
+            return Some("the verification of the site to finish".to_owned());
         } else if control.engine.graph_size().1 == 0
             || !verdict.conditions.is_empty()
             || control.is_compiling.load(Ordering::Relaxed)

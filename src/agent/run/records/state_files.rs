@@ -7,6 +7,7 @@ use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::files::state::StateError;
 
 use crate::handover::installed_site::InstalledSite;
+use crate::handover::store::ApplyStore;
 use crate::prune::LedgerFile;
 use crate::service::index::{HostIndex, RuleSet};
 use crate::service::limits::RetentionLimits;
@@ -32,6 +33,7 @@ pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
     UnfinishedFile::in_directory(directory).file().refuse_newer()?;
     LedgerFile::in_directory(directory).file().refuse_newer()?;
     InstalledSite::file(directory).refuse_newer()?;
+    ApplyStore::new(directory).file().refuse_newer()?;
     DataRecords::in_directory(directory).refuse_newer()?;
     RemovalGuard::in_directory(directory).refuse_newer()
 }

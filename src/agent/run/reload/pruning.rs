@@ -67,7 +67,7 @@ impl Agent {
         block_in_place(|| self.control.pruner.update(changed, edited.zip(Some(&self.settings.options)), &given))
     }
 
-    fn prepare_pruning(&self, loaded: &mut LoadedGraph, occasion: Occasion) {
+    pub(in crate::run) fn prepare_pruning(&self, loaded: &mut LoadedGraph, occasion: Occasion) {
         let LoadedGraph { graph, relations, exchange, switch, .. } = loaded;
         let (site, options, host) = (&self.site, &self.settings.options, &self.host);
         let input = PruneInput { graph, relations, exchange, switch: switch.as_ref(), site, options, host };

@@ -1,21 +1,21 @@
 //! The part of `mgmt apply --agent` that the agent's loop does: it admits a site, and switches files and graph together.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::Id;
-use mgmt_host::system::paths::normalize_path;
 use mgmt_site::assemble::GraphSite;
 use mgmt_site::site_files::{graph_path, is_graph_directory, is_graph_member, list_directory, prune_name};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use crate::deploy::agent_state::graph_choice::GraphChoice;
+use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch};
 use crate::handover::SiteOffer;
 use crate::handover::admission::{PresentGraph, admit};
 use crate::handover::site_directory::SiteDirectory;
 use crate::handover::steps::HandoverStep;
+use crate::prune::Occasion;
 use crate::run::Agent;
 use crate::run::loading::{GraphCause, LoadedGraph, load_quietly, with_logged_problems};
 use crate::service::settings::SettingsSource;
@@ -38,6 +38,16 @@ impl Agent {
                 let is_installed = result.is_ok();
                 drop(reply.send(result));
                 is_installed
+            }
+            HandoverStep::LoadPrevious(reply) => {
+                if let Some(choice) = block_in_place(|| GraphChoice::reread_setting(&mut self.settings)) {
+                    *self.control.deploys.own_graph.lock() = choice;
+                }
+                self.site_watch.sources.forget_sources();
+                let result = self.switch_site(SiteSwitch::Load(None)).await;
+                self.site_watch.edits.accept(&self.site.paths());
+                drop(reply.send(result.map(drop).map_err(|why| Failure::new(Exit::Graph, why))));
+                true
             }
         }
     }
@@ -79,7 +89,7 @@ impl Agent {
             setting: setting.to_owned(),
             origin: directory.origin_of(source.load().place_of("graph")),
             is_default: setting == source.default_graph(),
-            selects_copy: selects(setting, &directory, offer),
+            selects_copy: directory.is_selected_by(setting, &offer.graph),
             name: prune_name(&graph),
             graph: graph.canonicalize().ok().filter(|_| has_files && !has_no_resources),
             is_source_code: self.source_code.is_some(),
@@ -101,10 +111,10 @@ impl Agent {
             self.settings.prune.operator.clone_from(&offer.operator);
             self.control.pruner.note_complete_site();
             self.accept(&mut loaded);
-            self.add_removals(&mut loaded);
+            let occasion = if offer.restores.is_some() { Occasion::Rollback } else { Occasion::Other };
+            self.prepare_pruning(&mut loaded, occasion);
             self.apply_graph(loaded);
             self.save_service_record();
-            self.control.records.expect_new_sources(self.site_watch.sources.readers());
             self.recheck_sources();
         });
         self.site_watch.edits.accept(&self.site.paths());
@@ -159,7 +169,7 @@ impl Agent {
         ))
         .map_err(|problems| Failure::new(Exit::Graph, self.describe(&problems)))?;
         let running = self.settings.service.as_mut().and_then(|start| start.settings.as_mut());
-        if let Some(running) = running.filter(|running| !selects(&running.graph, directory, offer)) {
+        if let Some(running) = running.filter(|running| !directory.is_selected_by(&running.graph, &offer.graph)) {
             let setting = directory.setting_for(&offer.graph);
             directory.select(&setting)?;
             // The agent has made this change itself, so it needs no restart.
@@ -169,10 +179,4 @@ impl Agent {
         self.control.options.lock().clone_from(&self.settings.options);
         Ok((site, loaded))
     }
-}
-
-/// Whether a value of the `graph` setting stands for the graph of the copy.
-fn selects(setting: &Path, directory: &SiteDirectory, offer: &SiteOffer) -> bool {
-    let spellings: [PathBuf; 2] = [directory.setting_for(&offer.graph), directory.path.join(&offer.graph)];
-    spellings.iter().any(|path| normalize_path(path) == normalize_path(setting))
 }

@@ -1,40 +1,50 @@
 //! `mgmt apply SITE --agent`: copies a site, plans the copy, hands it to the agent, and prints what the agent does.
 
-mod session;
+mod consent;
+mod copy_plan;
+mod follow;
+pub(in crate::cli) mod outcome;
+pub(in crate::cli) mod session;
 
-use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use mgmt_agent::handover::copy::SiteOrigin;
-use mgmt_agent::handover::{CopyDestination, HandoverReply, ResultWait};
-use mgmt_agent::plan::PlanAnswer;
+use mgmt_agent::handover::history::{SiteVersion, VersionResult};
+use mgmt_agent::handover::{ResultWait, SiteOffer};
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::prune::{PruneOptions, RemnantList};
-use mgmt_agent::run_result::{ResourceResult, RunEnding, RunResult};
-use mgmt_agent::settings::EventListener;
+use mgmt_agent::prune::RemnantList;
+use mgmt_agent::run_result::{RunEnding, RunResult};
 use mgmt_base::diagnostic::Escaped;
-use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::host_dir::HostDirArgs;
-use mgmt_base::wording::EventKind;
 use mgmt_engine::report::VertexState;
 use mgmt_fleet::caller::{local_operator, operator_name};
-use mgmt_fleet::options::{SshChoiceArgs, SshRunArgs};
-use mgmt_fleet::ssh::worker::commands::Applier;
-use mgmt_host::system::paths::normalize_path;
-use mgmt_resources::kind::DependencyKey;
-use mgmt_site::assemble::AssembledGraph;
 use mgmt_site::front_end::SourceCode;
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::{ApplyRecord, ApplyReport, print_events};
-use crate::cli::args::{ApplyArgs, GraphSourceArgs, PlanArgs};
-use crate::cli::graph::plan;
-use crate::cli::operate::dialog::{asks, confirm};
+use crate::cli::args::{ApplyArgs, ApplyVerificationArgs, OutputArgs};
 use crate::cli::print::{Colour, ResultStyle, versioned};
+use copy_plan::CopyPlan;
+use follow::{AgentWork, Follower};
+use outcome::VerificationRecord;
 use session::HandoverSession;
+
+/// A site that is to replace that of the agent.
+pub(in crate::cli) struct Handover<'a> {
+    pub(in crate::cli) origin: SiteOrigin,
+    /// For `mgmt rollback`: the kept version at `origin`.
+    pub(in crate::cli) restores: Option<&'a SiteVersion>,
+    pub(in crate::cli) host_dir: &'a HostDirArgs,
+    pub(in crate::cli) verification: &'a ApplyVerificationArgs,
+    pub(in crate::cli) output: OutputArgs,
+    pub(in crate::cli) is_strict: bool,
+    pub(in crate::cli) yes: bool,
+    pub(in crate::cli) time_limit: Option<Duration>,
+    pub(in crate::cli) has_detailed_exit: bool,
+}
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -44,98 +54,85 @@ struct HandoverRecord<'a> {
     /// The agent's copy.
     site: &'a Path,
     plan: serde_json::Value,
-}
-
-/// The plan of a copy, with the paths that the copy has after the handover.
-struct CopyPlan {
-    text: String,
-    record: serde_json::Value,
-    has_changes: bool,
-    remnants: RemnantList,
-}
-
-/// What the agent has done with a site.
-struct AgentWork {
-    result: RunResult,
-    events: Vec<EventRecord>,
-    /// See [`HandoverReply::Finished`].
-    obstacles: Vec<String>,
+    /// `None` if `--max-runtime` passed first, or the agent is too old to verify.
+    verification: Option<VerificationRecord<'a>>,
 }
 
 /// # Errors
 /// The site was not handed over, or the agent went away.
 pub(in crate::cli) fn run(args: &ApplyArgs, progress: ProgressLine, style: ResultStyle) -> Result<Exit, Failure> {
-    let origin = SiteOrigin::find(&site_graph(args)?, args.remote.root.as_deref())?;
-    let wait = ResultWait { by: operator_name(), limit: args.common.max_runtime };
-    let offer = origin.offer(local_operator()).map_err(|problems| {
-        print_message(problems.labelled());
-        with_old_site(invalid_site())
-    })?;
-    let (mut session, destination) = HandoverSession::open(&args.host_dir, &offer, wait)?;
-    origin.copy_to(&destination).map_err(with_old_site)?;
-    let plan = plan_copy(args, &origin, &destination, style).map_err(with_old_site)?;
-    if !args.output.is_data() {
-        Failure::unless_closed(std::io::stdout().write_all(plan.text.as_bytes()))?;
-    } else if plan.has_changes && asks(args.yes) {
-        print_message(&plan.text);
-    }
-    if plan.has_changes {
-        confirm("Apply these changes?", args.yes)?;
-    }
-    let print_event = (!args.output.is_data()).then(|| print_events(progress, style));
-    let AgentWork { mut result, events, obstacles } = hand_over(&mut session, print_event)?;
-    let texts = |list: &RemnantList| list.records.iter().map(ToString::to_string).collect::<Vec<_>>();
-    if !args.output.is_data() && events.is_empty() && texts(&result.remnants) == texts(&plan.remnants) {
-        // The plan has listed them in the lines just above.
-        result.remnants.records.clear();
-    }
-    let report = ApplyReport { result: &result, part: None, events: &events, age: None, agent: None };
-    Failure::unless_closed(if args.output.is_data() {
-        obstacles.iter().for_each(|text| tracing::warn!("{}", Escaped(text)));
-        let record = HandoverRecord { apply: report.record(), site: &destination.site, plan: plan.record };
-        args.output.write(&versioned(record), &mut std::io::stdout())
-    } else {
-        let line = |text: &String| style.line(Colour::Red, "! ", &Escaped(text).to_string());
-        write!(std::io::stdout(), "{}", obstacles.iter().map(line).collect::<String>())
-            .and_then(|()| report.print(style))
-    })?;
-    Ok(exit_code(&result, args.common.detailed_exitcode))
+    let handover = Handover {
+        origin: SiteOrigin::find(&site_graph(args)?, args.remote.root.as_deref())?,
+        restores: None,
+        host_dir: &args.host_dir,
+        verification: &args.verification,
+        output: args.output,
+        is_strict: args.source.strict,
+        yes: args.yes,
+        time_limit: args.common.max_runtime,
+        has_detailed_exit: args.common.detailed_exitcode,
+    };
+    handover.run(progress, style)
 }
 
-/// Makes the agent switch to the copy, and waits until it has nothing left to do.
-fn hand_over(session: &mut HandoverSession, print_event: Option<EventListener>) -> Result<AgentWork, Failure> {
-    let start = Instant::now();
-    let kept = session.hand_over().map_err(|failure| match failure.exit {
-        Exit::Unavailable => failure,
-        _ => with_old_site(failure),
-    })?;
-    if let Some(kept) = kept {
-        let kept = Escaped(&kept.to_string_lossy()).to_string();
-        print_message(format_args!("note: the previous site was moved to {kept}; delete it if you do not need it\n"));
-    }
-    let mut events = Vec::new();
-    // The switch checks a file more than once, and each check reports what it does not repair.
-    let mut reported = BTreeSet::new();
-    let mut is_new = |event: &EventRecord| {
-        !matches!(event.event, EventKind::WouldChange | EventKind::Failed)
-            || reported.insert((event.resource.clone(), event.drift.clone(), event.text.clone()))
-    };
-    loop {
-        match session.next_report()? {
-            HandoverReply::Finished { mut result, obstacles } => {
-                result.duration = start.elapsed();
-                count_only_these_changes(&mut result.resources, &events);
-                return Ok(AgentWork { result, events, obstacles });
-            }
-            HandoverReply::Event(event) if is_new(&event) => {
-                print_event.iter().for_each(|print| print(&event));
-                events.push(event);
-            }
-            HandoverReply::Working(text) if !text.is_empty() => {
-                print_message(format_args!("still running: {}\n", Escaped(&text)));
-            }
-            _ => {}
+impl Handover<'_> {
+    pub(in crate::cli) fn run(&self, progress: ProgressLine, style: ResultStyle) -> Result<Exit, Failure> {
+        let wait = ResultWait { by: operator_name(), limit: self.time_limit, wants_progress: true, serial: None };
+        let offer = self.origin.offer(local_operator()).map_err(|problems| {
+            print_message(problems.labelled());
+            with_old_site(invalid_site())
+        })?;
+        let offer = SiteOffer { restores: self.restores.map(|version| version.number), ..offer };
+        let (mut session, destination) = HandoverSession::open(self.host_dir, &offer, wait)?;
+        consent::check_support(self, &destination)?;
+        self.origin.copy_to(&destination).map_err(with_old_site)?;
+        let plan = CopyPlan::make(self, &destination, style).map_err(with_old_site)?;
+        let terms = consent::agree_on_terms(self, &plan, &destination, style)?;
+        let follower = Follower {
+            print_event: (!self.output.is_data()).then(|| print_events(progress, style)),
+            site: destination.site.display().to_string(),
+            source: self.source_directory().display().to_string(),
+            style,
+        };
+        let mut work = follower.follow(&mut session, &terms)?;
+        let texts = |list: &RemnantList| list.records.iter().map(ToString::to_string).collect::<Vec<_>>();
+        if !self.output.is_data() && work.events.is_empty() && texts(&work.result.remnants) == texts(&plan.remnants) {
+            // The plan has listed them in the lines just above.
+            work.result.remnants.records.clear();
         }
+        Failure::unless_closed(self.print_result(&work, plan.record, &destination.site, style))?;
+        Ok(exit_code(&work.result, self.has_detailed_exit))
+    }
+
+    /// Where the operator corrects a mistake.
+    fn source_directory(&self) -> &Path {
+        self.restores.and_then(|version| version.source.directory.as_deref()).unwrap_or(&self.origin.top)
+    }
+
+    fn print_result(
+        &self,
+        work: &AgentWork,
+        plan: serde_json::Value,
+        site: &Path,
+        style: ResultStyle,
+    ) -> std::io::Result<()> {
+        let AgentWork { result, events, obstacles, outcome, is_reason_shown } = work;
+        let report = ApplyReport { result, part: None, events, age: None, agent: None };
+        let out = &mut std::io::stdout();
+        if self.output.is_data() {
+            obstacles.iter().for_each(|text| tracing::warn!("{}", Escaped(text)));
+            let verification = outcome.as_ref().map(VerificationRecord::new);
+            return self
+                .output
+                .write(&versioned(HandoverRecord { apply: report.record(), site, plan, verification }), out);
+        }
+        // After a rollback, the counts would describe a state that is gone.
+        if outcome.as_ref().is_none_or(|outcome| outcome.result != VersionResult::RolledBack) {
+            let line = |text: &String| style.line(Colour::Red, "! ", &Escaped(text).to_string());
+            write!(out, "{}", obstacles.iter().map(line).collect::<String>())?;
+            report.print(style)?;
+        }
+        outcome.iter().try_for_each(|outcome| write!(out, "{}", outcome::text(outcome, *is_reason_shown, style)))
     }
 }
 
@@ -183,91 +180,6 @@ fn site_graph(args: &ApplyArgs) -> Result<PathBuf, Failure> {
         Some(path) => Ok(path.to_owned()),
         None => needs_site(),
     }
-}
-
-fn plan_copy(
-    args: &ApplyArgs,
-    origin: &SiteOrigin,
-    destination: &CopyDestination,
-    style: ResultStyle,
-) -> Result<CopyPlan, Failure> {
-    let [copy, site] = [&destination.copy, &destination.site].map(|path| normalize_path(path).display().to_string());
-    let graph = Path::new(&copy).join(origin.relative_graph()).display().to_string();
-    let plan_args = PlanArgs {
-        source: GraphSourceArgs { graph: Some(graph), yaml_file: None, file: None, ..args.source.clone() },
-        host_dir: HostDirArgs { hostname: Some(destination.hostname.clone()), prefix: args.host_dir.prefix.clone() },
-        no_guards: false,
-        no_autoedges: false,
-        full_diff: false,
-        detailed_exitcode: false,
-        output: args.output,
-        remote: SshRunArgs { choice: SshChoiceArgs::default(), root: None },
-        later_move: Some([copy.clone(), site.clone()]),
-    };
-    let pruning = PruneOptions {
-        operator: local_operator(),
-        applied_as: Some(Path::new(&site).join(origin.relative_graph())),
-        ..PruneOptions::default()
-    };
-    let inspect = |assembled: &AssembledGraph| {
-        // The author corrects the original, not the copy.
-        print_message(assembled.problems.labelled().replace(&copy, &origin.top.to_string_lossy()));
-        match paths_beside(Path::new(&copy), assembled, &origin.top).as_slice() {
-            [] => Ok(()),
-            paths => Err(origin.needs_root(paths)),
-        }
-    };
-    let plan = plan::make(&plan_args, pruning, Applier::Agent, inspect)?;
-    let plan = plan.ok_or_else(invalid_site)?;
-    let mut text = Vec::new();
-    let summary = plan::print(&mut text, &plan, &plan_args, style).map_err(|error| Failure::output(&error))?;
-    let text = String::from_utf8_lossy(&text).replace(&copy, &site);
-    Ok(CopyPlan {
-        text: format!("{text}{summary}\n"),
-        record: with_replaced_text(plan.to_json(), &copy, &site),
-        has_changes: plan.plan.results.iter().any(|result| result.answer() != PlanAnswer::Ok),
-        remnants: plan.remnants,
-    })
-}
-
-/// The paths that a graph reaches through `..` from its copy, as they are from its original in `top`.
-fn paths_beside(copy: &Path, assembled: &AssembledGraph, top: &Path) -> Vec<PathBuf> {
-    let Some((scratch, above)) = copy.parent().zip(top.parent()) else { return Vec::new() };
-    let wanted = assembled.relations.iter().flat_map(|it| &it.wants).filter_map(|key| match key {
-        DependencyKey::Path(path) | DependencyKey::NearestParent(path) => Some(path),
-        _ => None,
-    });
-    let outside = wanted.filter(|path| !path.starts_with(copy)).filter_map(|path| path.strip_prefix(scratch).ok());
-    outside.map(|path| above.join(path)).collect::<BTreeSet<_>>().into_iter().collect()
-}
-
-fn with_replaced_text(value: serde_json::Value, old: &str, new: &str) -> serde_json::Value {
-    use serde_json::Value;
-    match value {
-        Value::String(text) => text.replace(old, new).into(),
-        Value::Array(items) => items.into_iter().map(|item| with_replaced_text(item, old, new)).collect(),
-        Value::Object(map) => map.into_iter().map(|(key, item)| (key, with_replaced_text(item, old, new))).collect(),
-        other => other,
-    }
-}
-
-/// To the agent, a resource counts as changed since its first repair, and a finished removal is no resource.
-fn count_only_these_changes(resources: &mut Vec<ResourceResult>, events: &[EventRecord]) {
-    let repairs = events.iter().filter(|event| matches!(event.event, EventKind::Changed | EventKind::Refreshed));
-    let mut changed: BTreeSet<_> = repairs.map(|event| &event.resource).collect();
-    let [clean_word, changed_word] = [VertexState::Clean, VertexState::Changed].map(VertexState::word);
-    for resource in resources.iter_mut() {
-        let has_changed = changed.remove(&resource.resource);
-        if [clean_word, changed_word].contains(&&*resource.standing) {
-            resource.standing = if has_changed { changed_word } else { clean_word }.to_owned();
-        }
-    }
-    resources.extend(changed.into_iter().map(|resource| ResourceResult {
-        resource: resource.clone(),
-        standing: changed_word.to_owned(),
-        reason: None,
-        fault: None,
-    }));
 }
 
 fn exit_code(result: &RunResult, is_detailed: bool) -> Exit {

@@ -452,7 +452,7 @@ pub const UPGRADE: ProseTopic = ProseTopic {
         "Upgrading mgmt does not change a host. If a graph that the host already ran now gives a different result, \
          mgmt holds the affected resources and purges of their parent directories. `mgmt status` lists held resources, \
          `mgmt validate` lists them in advance, and `mgmt plan` shows the changes. To release the hold, run `mgmt \
-         resume --accept`, edit the graph, or deploy. Nothing is held on a host that never ran the graph.",
+         confirm`, edit the graph, or deploy. Nothing is held on a host that never ran the graph.",
         "Some kinds now detect drift that earlier releases ignored. These repairs are also held. They depend on the \
          host's state, so `mgmt plan` reports them but `mgmt validate` does not.",
     ],

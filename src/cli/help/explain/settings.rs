@@ -55,7 +55,7 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
         key_doc(
             "removals",
             "20",
-            "Removal limit: larger purges and package removals wait for `mgmt resume --accept`. .inf is unlimited.",
+            "Removal limit: larger purges and package removals wait for `mgmt confirm`. .inf is unlimited.",
         ),
         key_doc(
             "origins",

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use mgmt_agent::change::verification::RATE_LIMIT_WINDOW;
 use mgmt_agent::content_hash::ContentHash;
-use mgmt_agent::deploy::host::verification::RATE_LIMIT_WINDOW;
 use mgmt_agent::deploy::messages::{LoginSignal, OperatorRequest, VerificationPhase};
 use mgmt_agent::deploy::records::LoginState;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;

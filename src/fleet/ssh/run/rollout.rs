@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mgmt_agent::deploy::host::verification::RATE_LIMIT_WINDOW;
+use mgmt_agent::change::verification::RATE_LIMIT_WINDOW;
 use mgmt_agent::deploy::messages::PlannedOutcome;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::attempts::attempts;

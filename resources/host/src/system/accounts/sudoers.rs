@@ -30,6 +30,8 @@ pub struct SudoPolicy {
     aliases: BTreeMap<String, Vec<String>>,
     /// Only the rules for all commands. The last one that matches wins.
     rules: Vec<Rule>,
+    /// The users of each rule that may allow all commands, but is not understood.
+    unclear_rules: Vec<Vec<String>>,
     asks_no_password: bool,
     asks_other_password: bool,
 }
@@ -151,7 +153,17 @@ impl SudoPolicy {
                 self.aliases.insert(name.trim().to_owned(), items(members).map(str::to_owned).collect());
             }
         } else if let Some((subjects, list)) = line.split_once('=').filter(|_| is_user_rule(line)) {
-            let Some((users, "ALL")) = subjects.trim().rsplit_once(char::is_whitespace) else { return };
+            let Some((users, hosts)) = subjects.trim().rsplit_once(char::is_whitespace) else { return };
+            let is_alias = |command: Command<'_>| command.text != "ALL" && command.text.starts_with(char::is_uppercase);
+            // Netgroups, numeric ids and the groups of a directory service may stand for anyone.
+            if users.contains(['+', '#', ':']) {
+                self.unclear_rules.push(vec!["ALL".to_owned()]);
+            } else if hosts != "ALL" || commands(list).any(is_alias) {
+                self.unclear_rules.push(items(users).map(str::to_owned).collect());
+            }
+            if hosts != "ALL" {
+                return;
+            }
             for command in commands(list).filter(|it| it.is_as_root && matches!(it.text, "ALL" | "!ALL")) {
                 let grant = if command.needs_password { FullSudo::WithOwnPassword } else { FullSudo::WithoutPassword };
                 let users = items(users).map(str::to_owned).collect();
@@ -179,6 +191,13 @@ impl SudoPolicy {
             }
         });
         decisive.is_some_and(|item| !item.starts_with('!'))
+    }
+
+    /// Whether the policy may give this account more than [`Self::full_sudo`] finds.
+    pub fn is_unclear_for(&self, user: &str, groups: &BTreeSet<String>) -> bool {
+        let applies = |users: &Vec<String>| self.includes(users, (user, groups), &mut BTreeSet::new());
+        self.unclear_rules.iter().any(applies)
+            || (self.asks_other_password && self.rules.iter().any(|rule| applies(&rule.users)))
     }
 
     pub fn full_sudo(&self, user: &str, groups: &BTreeSet<String>) -> Option<FullSudo> {

@@ -8,7 +8,7 @@ pub mod examine;
 mod fanotify;
 mod marks;
 mod origin;
-mod process;
+pub(crate) mod process;
 mod sightings;
 mod terminal;
 mod unit_stops;

@@ -3,13 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mgmt_base::wording::RecordedDrift;
-
+use crate::change::machine::{ChangeAction, ChangeEvent, HostStep, Transition, VerificationSample};
 use crate::content_hash::ContentHash;
 use crate::deploy::host::choice::SiteOffer;
-use crate::deploy::host::login::LoginVerdict;
 use crate::deploy::host::state::{StateChange, VerificationBaseline};
-use crate::deploy::host::verification::{ReachOutcome, ResourceHealth};
 use crate::deploy::records::OfferReport;
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
@@ -47,51 +44,30 @@ pub enum DeployAction {
     DiscardRestorePoints,
     /// Remove the files of versions that the state no longer refers to.
     DiscardFiles,
-    /// Start or resume saving whatever repairs replace. Can fail.
-    OpenRestorePoint,
-    /// Stop saving what repairs replace.
-    CloseRestorePoint,
-    /// Start the rescue timer, which rolls back if the agent stops responding. Can fail.
-    ArmRescue,
-    /// Remove the rescue timer.
-    DisarmRescue,
     /// Run the graph of the version that is being verified. Yields [`DeployEvent::Loaded`].
     LoadNewVersion,
-    /// Wait this long, publish the report, and sample the host's health. Yields [`DeployEvent::Sampled`].
-    Sample(Duration),
-    /// Retry the failed resources.
-    RetryFailed,
-    /// Run the manifest's health checks. Yields [`DeployEvent::Checked`].
-    RunChecks,
-    /// Test whether any mesh member answers on an existing connection. Yields [`DeployEvent::Called`].
-    CallMembers,
-    /// Ask other hosts to connect to this host's ports. Yields [`DeployEvent::Probed`].
-    ProbeReach,
-    /// Check whether the version changed mgmt's binary or settings. Yields [`DeployEvent::ProgramChecked`].
-    CheckProgram,
-    /// Wait until the whole host is no longer paused, stop the graph, and wait for running repairs to end.
-    StopRepairs,
-    /// Restore what the failed version changed, and remove its restore point. Without a restore point, do nothing.
-    Restore,
-    /// Run the last verified version, or the host's local graph, without repeating its commands.
-    LoadPreviousVersion,
+    /// A step that all changes have. [`HostStep::Sample`] also publishes the report, and yields [`DeployEvent::Sampled`].
+    Host(HostStep),
     /// Run the host's local graph.
     LoadOwnGraph,
 }
 
-/// The host's condition at one moment of a verification.
-#[derive(Debug, Clone, Default)]
-pub struct VerificationSample {
-    /// `None` if the store was not asked.
-    pub offer: Option<SiteOffer>,
-    /// Why the agent rejects the graph or its own settings.
-    pub refusal: Option<String>,
-    /// `None` while a pause keeps the version from being applied.
-    pub health: Option<ResourceHealth>,
-    /// The services that stopped unexpectedly since the last sample, each with its drift.
-    pub stopped: Vec<(String, RecordedDrift)>,
-    /// The result of the SSH login test, if one is expected.
-    pub login: LoginVerdict,
+impl From<ChangeAction> for DeployAction {
+    fn from(action: ChangeAction) -> Self {
+        match action {
+            ChangeAction::Host(step) => Self::Host(step),
+            ChangeAction::Save(transition) => Self::Save(match transition {
+                Transition::StartSoak => StateChange::StartSoak,
+                Transition::Note(notes) => StateChange::Note(notes),
+                Transition::Pass(remainder) => StateChange::Pass(remainder),
+                Transition::Fail(why) | Transition::LoseLogin(why) => StateChange::RollBack(why),
+                Transition::FinishRollback => StateChange::FinishRollback,
+                Transition::KeepFailed | Transition::StartRollback => {
+                    unreachable!("a deploy rolls back each failure immediately, so it awaits no decision")
+                }
+            }),
+        }
+    }
 }
 
 /// The result of a list of actions.
@@ -118,13 +94,8 @@ pub enum DeployEvent {
         /// Why it does not run.
         problem: Option<String>,
     },
-    Sampled(Box<VerificationSample>),
-    /// The result of the health checks, with the first failure.
-    Checked(Result<(), String>),
-    /// Whether a member answered.
-    Called(bool),
-    /// Which ports other hosts reached, and the mesh's port if it is now closed.
-    Probed(ReachOutcome, Option<u16>),
-    /// Whether the agent is about to restart, or why the new binary or settings cannot be used.
-    ProgramChecked(Result<bool, String>),
+    /// The host's condition, and the offer if the store was asked.
+    Sampled(Box<(VerificationSample, Option<SiteOffer>)>),
+    /// The result of any other [`HostStep`].
+    Change(ChangeEvent),
 }

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, VerificationRole, grade_of};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id};
+use mgmt_resources::kind::ResourceRelations;
 use mgmt_site::assemble::GraphExchange;
 
 use crate::deploy::host::state::VerificationBaseline;
 use crate::plan::PlannedResult;
+use crate::prune::AccessChanges;
 use crate::service::index::HostIndex;
 
 /// A graph that does not run yet, or the one that does.
@@ -18,6 +20,8 @@ pub(super) struct PlannedGraph<'g> {
     pub(super) exchange: &'g GraphExchange,
     /// The resources that it adds or changes; `None` for the graph that runs.
     pub(super) changed: Option<BTreeSet<Id>>,
+    /// What it changes about access, and the relations of its resources; `None` for the graph that runs.
+    pub(super) access: Option<(&'g AccessChanges, &'g [ResourceRelations])>,
 }
 
 impl PlannedGraph<'_> {

@@ -5,6 +5,9 @@ use std::net::Shutdown;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mgmt_agent::change::machine::FailureDecision;
+use mgmt_agent::handover::history::{ApplyHistory, ApplyOutcome};
+use mgmt_agent::handover::terms::ApplyTerms;
 use mgmt_agent::handover::{CopyDestination, HandoverReply, HandoverRequest, ResultWait, SiteOffer};
 use mgmt_base::attempts::attempts;
 use mgmt_base::control::{ControlRequest, ControlStream, connect_to_agent};
@@ -17,6 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const ABSENCE_TIME: Duration = Duration::from_secs(2);
 /// The wait for an agent that is known to restart.
 const RESTART_TIME: Duration = Duration::from_secs(30);
+/// The wait for an agent that went away during an apply. The rescue timer brings it back within this time.
+const RESCUE_TIME: Duration = Duration::from_secs(90);
 
 pub(super) struct HandoverSession {
     agent: HostDirArgs,
@@ -24,6 +29,7 @@ pub(super) struct HandoverSession {
     stream: ControlStream,
     /// When the site was handed over.
     handed_over: Option<Instant>,
+    has_rescue: bool,
 }
 
 /// Sends a request until the agent gives its first answer, for `patience`, or longer if the agent announces a restart.
@@ -36,7 +42,7 @@ fn request(
     let mut deadline = Some(Instant::now() + patience);
     let message = "the agent has to restart with new settings first: `mgmt status` shows what delays that";
     let mut failure = Failure::new(Exit::TryAgain, message);
-    for () in attempts(RESTART_TIME, RETRY_INTERVAL) {
+    for () in attempts(RESTART_TIME.max(patience), RETRY_INTERVAL) {
         let answer = connect_to_agent(agent).and_then(|client| {
             let mut stream = client.open_stream(&ControlRequest::Site { question: question.clone() })?;
             Ok(stream.next()?.map(|reply| (stream, reply)))
@@ -61,6 +67,34 @@ fn request(
     Err(failure)
 }
 
+/// Sends a request that has one answer.
+pub(in crate::cli) fn ask_agent(agent: &HostDirArgs, question: &HandoverRequest) -> Result<HandoverReply, Failure> {
+    request(agent, question, Duration::ZERO).map(|(_, reply)| reply)
+}
+
+/// The versions of the agent's site. `None` if the agent is too old to keep any.
+pub(in crate::cli) fn history(agent: &HostDirArgs) -> Result<Option<ApplyHistory>, Failure> {
+    connect_to_agent(agent)?;
+    match ask_agent(agent, &HandoverRequest::History) {
+        Ok(HandoverReply::History(history)) => Ok(Some(*history)),
+        Err(failure) if failure.exit != Exit::Usage => Err(failure),
+        _ => Ok(None),
+    }
+}
+
+/// Waits for the end of an apply that another command began.
+pub(in crate::cli) fn wait_for_outcome(agent: &HostDirArgs, serial: u64) -> Result<ApplyOutcome, Failure> {
+    loop {
+        let HandoverReply::History(history) = request(agent, &HandoverRequest::History, RESCUE_TIME)?.1 else { break };
+        match history.last {
+            Some(outcome) if outcome.serial == serial => return Ok(outcome),
+            _ if history.serial != serial || history.open.is_none() => break,
+            _ => std::thread::sleep(RETRY_INTERVAL),
+        }
+    }
+    Err(Failure::new(Exit::Failed, "the result of the apply is unknown: see `mgmt status`"))
+}
+
 impl HandoverSession {
     /// Offers a site. Until the session ends, no other command can do so.
     pub(super) fn open(
@@ -70,24 +104,33 @@ impl HandoverSession {
     ) -> Result<(Self, CopyDestination), Failure> {
         match request(agent, &HandoverRequest::Offer(offer.clone(), wait.clone()), ABSENCE_TIME)? {
             (stream, HandoverReply::Ready(destination)) => {
-                Ok((Self { agent: agent.clone(), wait, stream, handed_over: None }, destination))
+                Ok((Self { agent: agent.clone(), wait, stream, handed_over: None, has_rescue: false }, destination))
             }
             _ => Err(Failure::new(Exit::Unavailable, "the agent runs another mgmt release: restart it")),
         }
     }
 
-    /// Makes the agent switch to the copy. Returns where it has kept the previous site, if it has.
-    pub(super) fn hand_over(&mut self) -> Result<Option<PathBuf>, Failure> {
+    /// Makes the agent switch to the copy. Returns where an agent of 0.3.0 has kept the previous site, if it has.
+    pub(super) fn hand_over(&mut self, terms: &ApplyTerms) -> Result<Option<PathBuf>, Failure> {
         self.handed_over = Some(Instant::now());
-        self.stream.finisher()();
-        match self.stream.next() {
-            Ok(Some(HandoverReply::Installed { kept })) => Ok(kept),
+        self.has_rescue = terms.can_roll_back();
+        match self.stream.send_line(terms).and_then(|()| self.stream.next()) {
+            Ok(Some(HandoverReply::Installed { kept, serial })) => {
+                self.wait.serial = serial;
+                Ok(kept)
+            }
             Err(failure) if failure.exit != Exit::Unavailable => Err(failure),
             _ => {
                 let message = "the agent stopped before it confirmed the new site: run the command again";
                 Err(Failure::new(Exit::Unavailable, message))
             }
         }
+    }
+
+    pub(super) fn decide(&self, decision: FailureDecision) -> Result<(), Failure> {
+        let serial = self.wait.serial.unwrap_or_default();
+        let question = HandoverRequest::Decide { serial, decision, by: self.wait.by.clone() };
+        request(&self.agent, &question, ABSENCE_TIME).map(drop)
     }
 
     pub(super) fn next_report(&mut self) -> Result<HandoverReply, Failure> {
@@ -99,11 +142,11 @@ impl HandoverSession {
         }
         let waited = self.handed_over.map_or(Duration::ZERO, |moment| moment.elapsed());
         let wait = ResultWait { limit: self.wait.limit.map(|limit| limit.saturating_sub(waited)), ..self.wait.clone() };
-        let (stream, reply) =
-            request(&self.agent, &HandoverRequest::Follow(wait), RESTART_TIME).map_err(|failure| {
-                let message = format!("the new site is installed, but its result is unknown: {failure}");
-                Failure::new(failure.exit, message)
-            })?;
+        let patience = if self.has_rescue { RESCUE_TIME } else { RESTART_TIME };
+        let (stream, reply) = request(&self.agent, &HandoverRequest::Follow(wait), patience).map_err(|failure| {
+            let message = format!("the new site is installed, but its result is unknown: {failure}");
+            Failure::new(failure.exit, message)
+        })?;
         self.stream = stream;
         Ok(reply)
     }

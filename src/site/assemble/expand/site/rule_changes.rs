@@ -100,7 +100,7 @@ pub(super) fn hold(earlier: &mut ExpansionPass, current: &ExpansionPass, changes
         let Some(difference) = differences.get(&label(item)).filter(|_| !is_announced) else { continue };
         let reason = format!(
             "the upgrade of mgmt changed how this resource is evaluated ({difference}). See `mgmt plan`. To \
-             continue: mgmt resume --accept"
+             continue: mgmt confirm"
         );
         earlier.result.gaps.unknown_directories.extend(item.path());
         Arc::make_mut(item).note.waits_for = Some(Deferral::new(Reason::UpgradeHold, reason));

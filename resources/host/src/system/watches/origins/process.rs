@@ -19,15 +19,15 @@ const CGROUP_ROOTS: [&str; 2] = ["/sys/fs/cgroup", "/sys/fs/cgroup/systemd"];
 
 /// The fields of `/proc/PID/stat`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct ProcessStat {
-    pub(super) pid: u32,
+pub(crate) struct ProcessStat {
+    pub(crate) pid: u32,
     /// As the process has chosen it.
-    pub(super) name: String,
-    pub(super) parent: u32,
+    pub(crate) name: String,
+    pub(crate) parent: u32,
     /// The device number of its controlling terminal, or 0.
     pub(super) terminal: u32,
     /// Since the boot.
-    pub(super) started: Duration,
+    pub(crate) started: Duration,
 }
 
 /// A process and its surroundings. Parts are missing if it exits while they are read.
@@ -56,7 +56,7 @@ fn read_in(directory: impl AsFd, name: &str) -> Option<String> {
 }
 
 impl ProcessStat {
-    pub(super) fn read(pid: u32) -> Option<Self> {
+    pub(crate) fn read(pid: u32) -> Option<Self> {
         Self::parse(&read_in(CWD, &format!("/proc/{pid}/stat"))?)
     }
 
@@ -79,6 +79,11 @@ impl ProcessStat {
     fn read_parent(&self) -> Option<Self> {
         Self::read(self.parent).filter(|parent| parent.started <= self.started)
     }
+
+    /// The nearest first, as far as they still exist.
+    pub(crate) fn ancestors(&self) -> Vec<Self> {
+        std::iter::successors(self.read_parent(), Self::read_parent).take(ANCESTORS_MAX).collect()
+    }
 }
 
 impl ProcessFacts {
@@ -90,8 +95,7 @@ impl ProcessFacts {
         let stat = ProcessStat::parse(&read_in(&directory, "stat")?).filter(|stat| stat.started + age <= uptime)?;
         let cgroup = read_in(&directory, "cgroup");
         let login_uid = read_in(&directory, "loginuid");
-        let ancestors =
-            std::iter::successors(stat.read_parent(), ProcessStat::read_parent).take(ANCESTORS_MAX).collect();
+        let ancestors = stat.ancestors();
         Some(Self {
             stat,
             cgroup: cgroup.as_deref().and_then(systemd_cgroup).map(str::to_owned),

@@ -12,19 +12,52 @@ use mgmt_base::time::rough_duration;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
 use mgmt_mesh::messages::printable;
 
-use crate::deploy::records::{Unverified, VerificationWait};
+use super::notes::{Unverified, VerificationWait};
 
 use ports::PortProbes;
 pub use ports::{RATE_LIMIT_WINDOW, ReachOutcome};
 
-/// Verification fails when one resource has failed this many times.
-const FAILURES_MAX: u32 = 3;
+/// In a deploy, verification fails when one resource has failed this many times.
+const DEPLOY_FAILURES_MAX: u32 = 3;
 /// The delay before a failed resource or test is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The delay between two tests that pass.
 const TEST_INTERVAL: Duration = Duration::from_secs(15);
-const CHECKS_FAIL_MAX: Duration = Duration::from_secs(30);
+/// How long the health checks may keep failing, for example while an application starts.
+pub const CHECK_PATIENCE: Duration = Duration::from_secs(30);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// The rules of one verification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VerificationPolicy {
+    /// How long the host must stay healthy after a change.
+    pub soak: Duration,
+    /// Verification fails if it has not passed after this time.
+    pub limit: Duration,
+    /// Verification fails when one resource has failed this many times.
+    pub failures_max: u32,
+    /// See [`CHECK_PATIENCE`].
+    pub check_patience: Duration,
+    pub sample_interval: Duration,
+    /// Whether other members of a mesh must still reach the host.
+    pub has_witnesses: bool,
+    /// The mesh's UDP port, if a witness reached it before the change.
+    pub mesh_port: Option<u16>,
+}
+
+impl VerificationPolicy {
+    pub const fn for_deploy(soak: Duration, limit: Duration, mesh_port: Option<u16>) -> Self {
+        Self {
+            soak,
+            limit,
+            failures_max: DEPLOY_FAILURES_MAX,
+            check_patience: CHECK_PATIENCE,
+            sample_interval: Duration::from_millis(100),
+            has_witnesses: true,
+            mesh_port,
+        }
+    }
+}
 
 /// The health of the resources that verification considers, at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -113,8 +146,7 @@ impl RepeatedTest {
 /// The verification of one version on one host.
 #[derive(Debug)]
 pub struct Verification {
-    soak: Duration,
-    limit: Duration,
+    policy: VerificationPolicy,
     /// Since when all resources have been OK, apart from brief repairs.
     settled_since: Option<Duration>,
     failures: BTreeMap<String, u32>,
@@ -123,24 +155,20 @@ pub struct Verification {
     checks: RepeatedTest,
     ports: PortProbes,
     silence: RepeatedTest,
-    mesh_port: Option<u16>,
 }
 
 impl Verification {
     /// `starts` is how often the agent has already started during this verification.
-    pub fn new(soak: Duration, limit: Duration, starts: u32, mesh_port: Option<u16>) -> Self {
-        let [checks, silence] = Default::default();
+    pub fn new(policy: VerificationPolicy, starts: u32) -> Self {
         Self {
-            soak,
-            limit,
+            policy,
             settled_since: None,
             failures: BTreeMap::new(),
             retried_at: None,
             verdict: None,
-            checks,
+            checks: RepeatedTest::default(),
             ports: if starts == 0 { PortProbes::default() } else { PortProbes::after_restart() },
-            silence,
-            mesh_port,
+            silence: RepeatedTest::default(),
         }
     }
 
@@ -168,8 +196,9 @@ impl Verification {
     /// Records that a resource failed, or that a service stopped unexpectedly. The soak starts again.
     pub fn record_failure(&mut self, resource: &str, fault: &str) {
         let count = self.failures.entry(resource.to_owned()).or_default();
-        (*count, self.settled_since) = (*count + 1, None);
-        if *count >= FAILURES_MAX {
+        *count += 1;
+        self.settled_since = None;
+        if *count >= self.policy.failures_max {
             self.verdict.get_or_insert_with(|| format!("{resource}: {fault}"));
         }
     }
@@ -186,29 +215,35 @@ impl Verification {
             self.settled_since.get_or_insert(now);
         }
         // If the version changed nothing, the host skips the soak.
-        let soak_end = self.settled_since.map(|since| if health.has_changed { since + self.soak } else { since });
+        let soak_end =
+            self.settled_since.map(|since| if health.has_changed { since + self.policy.soak } else { since });
         let has_soaked = soak_end.is_some_and(|end| now >= end);
         let milestone = if has_soaked { soak_end } else { self.settled_since };
-        let (problem, has_ports) = (self.problem(), soak_end.is_some_and(|end| self.ports.pass(end)));
+        let problem = self.problem();
+        let has_witnesses = self.policy.has_witnesses;
+        let has_ports = !has_witnesses || soak_end.is_some_and(|end| self.ports.pass(end));
         match self.verdict.clone().or_else(|| self.failed_test(now)) {
             Some(why) => VerificationStep::RollBack(why),
             None if retries => VerificationStep::Retry,
-            None if now > self.limit => {
+            None if now > self.policy.limit => {
                 let cause = problem.or(health.unsettled.as_ref());
-                let limit = rough_duration(self.limit.as_secs() * 1000);
+                let limit = rough_duration(self.policy.limit.as_secs() * 1000);
                 VerificationStep::RollBack(format!(
                     "the host did not become healthy within {limit}{}",
                     cause.map_or(String::new(), |cause| format!(": {cause}"))
                 ))
             }
             // If both tests are due, run the one that started less recently, so that neither can starve the other.
-            None if self.silence.is_due(milestone, now)
+            None if has_witnesses
+                && self.silence.is_due(milestone, now)
                 && (self.silence.last_start <= self.checks.last_start || !self.checks.is_due(milestone, now)) =>
             {
                 VerificationStep::CallMembers
             }
             None if self.checks.is_due(milestone, now) => VerificationStep::RunChecks,
-            None if self.ports.is_due(soak_end, now) && self.silence.failing.is_none() => VerificationStep::ProbeReach,
+            None if has_witnesses && self.ports.is_due(soak_end, now) && self.silence.failing.is_none() => {
+                VerificationStep::ProbeReach
+            }
             None if has_soaked && is_all_ok && has_ports && problem.is_none() => VerificationStep::Pass,
             None => VerificationStep::Wait,
         }
@@ -228,17 +263,20 @@ impl Verification {
         } else if let Some(resource) = &health.unsettled {
             format!("its resources: {resource}")
         } else {
-            return VerificationWait::Soak(format!(" of {}", rough_duration(self.soak.as_secs() * 1000)));
+            return VerificationWait::Soak(format!(" of {}", rough_duration(self.policy.soak.as_secs() * 1000)));
         };
         VerificationWait::Other(printable(&text))
     }
 
     fn failed_test(&self, now: Duration) -> Option<String> {
-        let checks =
-            self.checks.failing.as_ref().filter(|(since, ..)| self.checks.last_start >= Some(*since + CHECKS_FAIL_MAX));
+        let checks = self
+            .checks
+            .failing
+            .as_ref()
+            .filter(|(since, ..)| self.checks.last_start >= Some(*since + self.policy.check_patience));
         let is_cut_off = self.silence.failing.as_ref().is_some_and(|(since, ..)| now >= *since + SILENCE_MAX);
         let silence = || {
-            let hint = self.mesh_port.map(|port| format!(": the version may block the mesh's UDP port {port}"));
+            let hint = self.policy.mesh_port.map(|port| format!(": the version may block the mesh's UDP port {port}"));
             format!("no member answered for {} s{}", SILENCE_MAX.as_secs(), hint.unwrap_or_default())
         };
         self.ports.final_loss().or(checks.map(|(.., why)| why)).cloned().or_else(|| is_cut_off.then(silence))

@@ -1,9 +1,10 @@
-//! Records the groups of the account with which the operator tests the login, and restores them in a rollback.
+//! Records the groups and the shell of the account with which the operator tests the login, and restores them in a rollback.
 //!
 //! A rollback leaves all other accounts alone: it must not restore access that a version revoked. But an operator
 //! who has lost `sudo` could not deploy the fix. Comparing before and after covers every way to lose a group.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::system::accounts::Accounts;
@@ -18,6 +19,9 @@ pub struct LoginGroups {
     primary: Option<String>,
     /// All its groups, including the primary one.
     groups: BTreeSet<String>,
+    /// `None` in a record of 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shell: Option<PathBuf>,
 }
 
 impl LoginGroups {
@@ -28,6 +32,7 @@ impl LoginGroups {
     pub fn read(accounts: &Accounts, account: &str) -> Result<Option<Self>, Fault> {
         Ok(accounts.local_user(account)?.map(|user| Self {
             account: user.name,
+            shell: Some(user.shell),
             primary: accounts.group_name(user.gid),
             groups: user.groups.into_iter().filter_map(|gid| accounts.group_name(gid)).collect(),
         }))
@@ -57,6 +62,13 @@ impl LoginGroups {
             match accounts.run_command(&command, &StopSignal::never(), Ok).await {
                 Ok(_) => restored.push(group.clone()),
                 Err(fault) => problems.push(format!("{account}'s membership in {group}: {fault}")),
+            }
+        }
+        if let Some(shell) = self.shell.as_ref().filter(|_| self.shell != now.shell) {
+            let command =
+                AccountCommand::new("usermod").arg("-s").arg(shell.to_string_lossy().as_ref()).arg("--").arg(account);
+            if let Err(fault) = accounts.run_command(&command, &StopSignal::never(), Ok).await {
+                problems.push(format!("the shell of {account}: {fault}"));
             }
         }
         (restored, problems)

@@ -1,7 +1,7 @@
-//! Goes back for an agent that a version has kept from starting.
+//! Rolls back a change that keeps the agent from starting.
 //!
 //! Before the first change, the service copies its program and enables a timer of systemd that runs the copy. The timer
-//! outlives a reboot. Its units are removed when the trial ends.
+//! outlives a reboot. Its units are removed when the change ends.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -11,18 +11,18 @@ use std::time::Duration;
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
-use mgmt_base::time::unix_ms;
 use mgmt_host::system::files::{Durability, create_private_directories, ignore_missing, replace_file};
 use mgmt_host::system::selinux;
 use mgmt_host::system::systemd::UNIT_DIRECTORY;
 use mgmt_host::system::tools::Tool;
 
-use super::state::StateChange;
-use crate::service::pauses::PauseFile;
+use super::directory::ChangeDirectory;
+use crate::service::pauses::{HostPause, PauseFile};
 use crate::service::program::RUNNING_PROGRAM;
+use crate::service::selector::ResourceSelector;
 
-use super::directory::DeployDirectory;
-
+/// The reason for a rollback by the timer.
+pub const AGENT_FAILURE: &str = "the agent did not start";
 /// For the copy, where the state directory is mounted with `noexec`.
 const SECOND_DIRECTORY: &str = "/usr/local/lib/mgmt";
 const TIMER_INTERVAL_S: u64 = 10;
@@ -30,6 +30,18 @@ const TIMER_INTERVAL_S: u64 = 10;
 const AGENT_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The saved state of a front end, as the timer uses it.
+pub trait RescuedChange {
+    /// Whether a change is open that can be rolled back.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    fn is_open(&self) -> Result<bool, Failure>;
+
+    /// Saves the decision to roll back, and restores the host. The next agent finishes the rollback.
+    fn rescue(&self, pauses: &[HostPause]) -> impl Future<Output = Result<(), Failure>>;
+}
 
 /// The service of a host, as its rescue needs to know it.
 #[derive(Debug, Clone)]
@@ -80,8 +92,8 @@ impl RescuedService {
         format!("{}-rescue.{ending}", self.unit.trim_end_matches(".service").replace('@', "-"))
     }
 
-    fn directory(&self) -> DeployDirectory {
-        DeployDirectory::new(&self.host_dir.path())
+    fn directory(&self) -> ChangeDirectory {
+        ChangeDirectory::new(&self.host_dir.path())
     }
 
     /// The place of the copy of the program. One that exists counts, since a version may change the mount.
@@ -113,7 +125,7 @@ impl RescuedService {
             "--program",
             &program,
         ];
-        let header = "# mgmt removes this unit when the version on trial is good, or has gone back.\n[Unit]\nDescription=Go back if mgmt does not start with a new version\n";
+        let header = "# mgmt removes this unit when the new version is verified or rolled back.\n[Unit]\nDescription=Roll back if mgmt does not start with a new version\n";
         let service = format!(
             "{header}[Service]\nType=oneshot\nLogLevelMax=notice\nExecStart={}\n",
             words.map(unit_word).join(" ")
@@ -171,16 +183,15 @@ impl RescuedService {
         }
     }
 
-    /// What the timer runs: goes back if a version is on trial and the agent does not answer.
+    /// What the timer runs: rolls back if the change is open and the agent does not answer.
     ///
     /// # Errors
     /// The disk or systemd fails. The timer then tries again.
-    pub async fn rescue(&self) -> Result<(), Failure> {
-        let directory = self.directory();
+    pub async fn rescue(&self, change: &impl RescuedChange) -> Result<(), Failure> {
         let agent = self.host_dir.to_args();
         let deadline = tokio::time::Instant::now() + AGENT_WAIT;
         while tokio::time::Instant::now() < deadline {
-            if directory.state().is_ok_and(|state| state.verification.is_none()) {
+            if change.is_open() == Ok(false) {
                 return self.disarm().await;
             } else if connect_to_agent(&agent).and_then(|agent| agent.check_alive()).is_ok() {
                 return Ok(());
@@ -189,20 +200,14 @@ impl RescuedService {
         }
         // An operator who has paused everything works on the host, and may have stopped the agent.
         let pauses = PauseFile::in_directory(&self.host_dir.path()).in_force().unwrap_or_default();
-        if pauses.iter().any(|pause| pause.target == crate::service::selector::ResourceSelector::Everything) {
+        if pauses.iter().any(|pause| pause.target == ResourceSelector::Everything) {
             return Ok(());
         }
-        tracing::error!("deploy: rolling back, because {} is not responding with the new version", self.unit);
+        tracing::error!("rolling back, because {} is not responding with the new version", self.unit);
         // A unit that the version has removed cannot be stopped. The lock shows whether an agent still runs.
         let stopped = systemctl(&["stop", "--", &self.unit]).await;
         let lock = LockedHostDir::acquire(&self.host_dir, None).map_err(|failure| stopped.err().unwrap_or(failure))?;
-        let mut state = directory.state()?;
-        state.apply(&StateChange::RollBack("the agent did not start".to_owned()), unix_ms());
-        directory.state_file().save(&state)?;
-        for remark in directory.restore(&state, &pauses).await {
-            state.apply(&remark, unix_ms());
-        }
-        directory.state_file().save(&state)?;
+        change.rescue(&pauses).await?;
         self.restore_program()?;
         drop(lock);
         systemctl(&["daemon-reload"]).await?;

@@ -18,7 +18,8 @@ fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
 
 /// Adds the seconds at which other hosts connect to `probes`.
 fn verification(soak_ms: u64, probes: &mut Vec<u64>, host_at: impl Fn(u64) -> SampledHost) -> (u64, VerificationStep) {
-    let mut verification = Verification::new(Duration::from_millis(soak_ms), Duration::from_secs(300), 0, None);
+    let policy = VerificationPolicy::for_deploy(Duration::from_millis(soak_ms), Duration::from_secs(300), None);
+    let mut verification = Verification::new(policy, 0);
     for now in (0..).map(|tenths| Duration::from_millis(100 * tenths)) {
         let host = host_at(now.as_secs());
         let failed = Vec::from_iter(host.failed.then(|| ("svc[a]".to_owned(), "broken".to_owned())));

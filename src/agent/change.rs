@@ -1,0 +1,14 @@
+//! How a change to a host is applied, verified, and then kept or rolled back. Deploys and `mgmt apply --agent` share it.
+//!
+//! [`machine`] decides the order of the steps, and [`verification`] decides whether the host is healthy. Both are pure.
+//! A *front end* saves the state of its change, switches between sites, and tests the operator's login: `deploy` is
+//! one, and `handover` is the other. `run/changes` executes the steps that they have in common.
+
+pub mod checks;
+pub mod directory;
+pub mod login_groups;
+pub mod machine;
+pub mod notes;
+pub mod rescue;
+pub mod unloaded_files;
+pub mod verification;

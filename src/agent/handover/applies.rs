@@ -1,0 +1,336 @@
+//! What the agent's tasks and requests share about `mgmt apply --agent`, and how an agent resumes an apply at its start.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mgmt_base::control::status::SiteStatus;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::timer_divisor::TimerDivisor;
+use mgmt_host::HostServices;
+use mgmt_host::system::files::ignore_missing;
+use mgmt_host::system::paths::normalize_path;
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::block_in_place;
+
+use super::SiteOffer;
+use super::history::{ApplyHistory, ApplyOutcome, SiteVersion, VersionResult};
+use super::installed_site::{InstalledSite, has_changed_since};
+use super::open_apply::OpenApply;
+use super::site_directory::SiteDirectory;
+use super::store::{ApplyStore, LeftSite, RESTORE_POINT, forget_missing_sites};
+use super::terms::ApplyTerms;
+use crate::change::machine::{ChangeMachine, ChangeStage, FailureDecision, HostStep, restart_failure};
+use crate::deploy::agent_state::graph_choice::GraphChoice;
+use crate::run_result::RunResult;
+use crate::service::pauses::{BootMoment, PauseFile};
+use crate::settings::RunSettings;
+
+/// A finished copy that the operator wants applied.
+pub(crate) struct ApplyOrder {
+    pub(crate) offer: SiteOffer,
+    pub(crate) terms: ApplyTerms,
+    pub(crate) by: String,
+    pub(crate) site: SiteDirectory,
+    /// Contains `copy`.
+    pub(crate) scratch: TempDir,
+    pub(crate) copy: PathBuf,
+    /// The paths that the running graph manages within its site.
+    pub(crate) managed: Vec<PathBuf>,
+}
+
+/// The reply has the apply's serial number, once the agent has switched.
+pub(crate) type ApplyRequest = (ApplyOrder, oneshot::Sender<Result<u64, Failure>>);
+
+/// The state of the resources when verification ended, before any rollback.
+#[derive(Debug, Clone)]
+pub(crate) struct FinalReport {
+    pub(crate) result: RunResult,
+    /// What stays wrong, unless it is the failure of a resource.
+    pub(crate) obstacles: Vec<String>,
+}
+
+/// What the executor has found out about an apply, beyond its saved state.
+#[derive(Debug, Default)]
+pub(crate) struct ApplyFindings {
+    /// A failure that is no reason to roll back.
+    pub(crate) reason: Option<String>,
+    pub(crate) unverified: Vec<String>,
+    pub(crate) not_undone: Vec<String>,
+}
+
+/// The latest apply of this process.
+#[derive(Debug, Default)]
+pub(crate) struct ApplyExecution {
+    pub(crate) serial: u64,
+    /// Stays true until the rescue timer is removed too.
+    pub(crate) is_running: bool,
+    pub(crate) report: Option<FinalReport>,
+    /// The operator's answer, with their name.
+    pub(crate) decision: Option<(FailureDecision, String)>,
+}
+
+pub(crate) struct LocalApplies {
+    pub(crate) store: ApplyStore,
+    /// `None` unless this is the host's agent.
+    site: Option<SiteDirectory>,
+    timer_divisor: TimerDivisor,
+    /// Locked while it is saved.
+    history: Mutex<ApplyHistory>,
+    pub(crate) execution: Mutex<ApplyExecution>,
+    /// Wakes the commands that follow an apply.
+    pub(crate) changed: Notify,
+    orders: mpsc::Sender<ApplyRequest>,
+    /// Until the executor takes it.
+    pub(crate) order_queue: Mutex<Option<mpsc::Receiver<ApplyRequest>>>,
+}
+
+impl LocalApplies {
+    /// Reads the history. If an apply has to be rolled back, this restores the host and points the settings to the
+    /// previous graph, so that the failed one never runs again.
+    pub(crate) async fn open(settings: &mut RunSettings, host: &HostServices) -> Result<Self, Failure> {
+        let (orders, order_queue) = mpsc::channel(1);
+        let store = ApplyStore::new(&settings.host_directory);
+        let site = settings.service.as_ref().map(|start| SiteDirectory::of(&start.source));
+        let history = match site.as_ref().map(|_| store.load()) {
+            Some(Err(failure)) if failure.exit == Exit::Outdated => return Err(failure),
+            Some(Err(failure)) => {
+                tracing::warn!("{failure}");
+                ApplyHistory::default()
+            }
+            Some(Ok(history)) => history,
+            None => ApplyHistory::default(),
+        };
+        let applies = Self {
+            store,
+            site,
+            timer_divisor: settings.timer_divisor,
+            history: Mutex::new(history),
+            execution: Mutex::default(),
+            changed: Notify::new(),
+            orders,
+            order_queue: Mutex::new(Some(order_queue)),
+        };
+        if let Some(open) = applies.open_apply() {
+            applies.resume(&open, settings, host).await;
+        }
+        Ok(applies)
+    }
+
+    async fn resume(&self, open: &OpenApply, settings: &mut RunSettings, host: &HostServices) {
+        if open.stage != ChangeStage::RollingBack && !open.version.directory.is_at(&open.site.path) {
+            return self.abandon();
+        }
+        let mut failure = interruption(open, settings);
+        if !open.terms.can_roll_back() && failure.is_some() {
+            let findings = ApplyFindings { reason: failure, ..ApplyFindings::default() };
+            self.close(VersionResult::Unverified, findings);
+            return;
+        }
+        self.update_or_warn(|open| open.starts += 1);
+        let point = self.store.0.path(RESTORE_POINT);
+        if open.terms.can_roll_back()
+            && failure.is_none()
+            && ChangeMachine::before_start(open.stage) == Some(HostStep::OpenRestorePoint)
+        {
+            let result = host.safety.restore_point.open(&point);
+            failure = result.err().map(|error| Failure::path("use", &point, &error).to_string());
+        }
+        if failure.is_some() || open.stage == ChangeStage::RollingBack {
+            self.update_or_warn(|open| open.start_rollback(failure));
+            self.restore().await;
+            host.safety.set_repeats_no_commands(true);
+            if let Some(choice) = GraphChoice::reread_setting(settings) {
+                choice.apply_to(settings);
+            }
+        }
+        let serial = self.history.lock().serial;
+        *self.execution.lock() = ApplyExecution { serial, is_running: true, ..ApplyExecution::default() };
+    }
+
+    pub(crate) fn shorten(&self, time: Duration) -> Duration {
+        self.timer_divisor.shorten(time)
+    }
+
+    /// The history as it is true now: somebody may have replaced the site, or removed a kept one. Blocks.
+    pub(crate) fn history(&self) -> ApplyHistory {
+        let mut history = self.history.lock().clone();
+        forget_missing_sites(&mut history);
+        let is_in_place = |version: &SiteVersion| self.site.iter().any(|site| version.directory.is_at(&site.path));
+        if history.open.is_none() && !history.active_version().is_some_and(is_in_place) {
+            history.active = None;
+        }
+        history
+    }
+
+    pub(crate) fn open_apply(&self) -> Option<OpenApply> {
+        self.history.lock().open.clone()
+    }
+
+    /// The serial number of the latest apply, and the outcome of the latest that has ended.
+    pub(crate) fn latest(&self) -> (u64, Option<ApplyOutcome>) {
+        let history = self.history.lock();
+        (history.serial, history.last.clone())
+    }
+
+    /// Fails while a change is open that may still be rolled back.
+    pub(crate) fn check_unlocked(&self) -> Result<(), Failure> {
+        let failure = self.history.lock().open.as_ref().and_then(|open| open.lock_failure(&BootMoment::now()));
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Returns the apply's serial number when the agent has switched to the site.
+    pub(crate) async fn order(&self, order: ApplyOrder) -> Result<u64, Failure> {
+        let (reply, result) = oneshot::channel();
+        // A closed queue drops the reply, which ends the wait.
+        drop(self.orders.send((order, reply)).await);
+        result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))
+    }
+
+    /// Replaces the history. It changes in memory even if the disk fails.
+    pub(crate) fn replace(&self, history: ApplyHistory) -> Result<(), Failure> {
+        self.change(|known| *known = history)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut ApplyHistory)) -> Result<(), Failure> {
+        let mut history = self.history.lock();
+        change(&mut history);
+        self.changed.notify_waiters();
+        block_in_place(|| self.store.save(&history))
+    }
+
+    /// Changes the open apply, also if the disk fails.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut OpenApply)) -> Result<(), Failure> {
+        self.change(|history| history.open.as_mut().map_or((), change))
+    }
+
+    pub(crate) fn update_or_warn(&self, change: impl FnOnce(&mut OpenApply)) {
+        self.update(change).unwrap_or_else(|failure| tracing::error!("{failure}"));
+    }
+
+    /// The same without saving, for what a restarted agent finds out again.
+    pub(crate) fn update_in_memory(&self, change: impl FnOnce(&mut OpenApply)) {
+        if let Some(open) = &mut self.history.lock().open {
+            change(open);
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Restores the host, the site and the pauses.
+    pub(crate) async fn restore(&self) {
+        let Some(open) = self.open_apply() else { return };
+        let pauses = PauseFile::in_directory(self.store.0.host_directory()).in_force().unwrap_or_default();
+        let remarks = self.store.restore(&open, &pauses).await;
+        self.add_remarks(remarks);
+    }
+
+    pub(crate) fn add_remarks(&self, remarks: Vec<String>) {
+        if !remarks.is_empty() {
+            self.update_or_warn(|open| {
+                open.remarks.retain(|known| !remarks.contains(known));
+                open.remarks.extend(remarks);
+            });
+        }
+    }
+
+    /// Ends an apply whose site is not the active one, although nothing rolled it back.
+    pub(crate) fn abandon(&self) {
+        let mut history = self.history.lock().clone();
+        let Some(open) = history.open.take() else { return };
+        let is_new_copy = open.version.directory.is_at(&open.staged);
+        let left = if is_new_copy { block_in_place(|| self.store.inspect(&open)) } else { LeftSite::Stays };
+        self.finish(history, &open, &left);
+    }
+
+    /// Ends the open apply.
+    pub(crate) fn close(&self, mut result: VersionResult, findings: ApplyFindings) -> Option<ApplyOutcome> {
+        let mut history = self.history.lock().clone();
+        let open = history.open.take()?;
+        if result == VersionResult::RolledBack && open.version.directory.is_at(&open.site.path) {
+            result = VersionResult::Failed;
+        }
+        let left = block_in_place(|| self.store.enter(&mut history, &open, result));
+        let outcome = ApplyOutcome {
+            serial: history.serial,
+            version: open.version.number,
+            result,
+            reason: open.reason.clone().or(findings.reason),
+            active_version: history.active,
+            unverified: findings.unverified,
+            login: open.login_outcome(),
+            not_undone: findings.not_undone,
+            remarks: open.remarks.clone(),
+            kept: (left == LeftSite::Stays).then(|| open.staged.clone()),
+        };
+        history.last = Some(outcome.clone());
+        self.finish(history, &open, &left);
+        Some(outcome)
+    }
+
+    fn finish(&self, history: ApplyHistory, open: &OpenApply, left: &LeftSite) {
+        if let Err(failure) = self.replace(history.clone()) {
+            tracing::error!("{}", Escaped(&failure.to_string()));
+            // The old record would make the next agent roll back a change that was kept.
+            let file = self.store.file();
+            if let Err(error) = ignore_missing(std::fs::remove_file(file.path())) {
+                tracing::error!("cannot remove {}: {error}", file.path().display());
+            }
+        }
+        block_in_place(|| self.store.clean_up(&history, open, left));
+    }
+
+    /// The version in the site directory, and that directory. Blocks.
+    fn installed(&self) -> Option<(SiteVersion, &Path)> {
+        let site = &self.site.as_ref()?.path;
+        let history = self.history.lock();
+        let mut candidates = history.open.iter().map(|open| &open.version).chain(history.active_version());
+        Some((candidates.find(|version| version.directory.is_at(site))?.clone(), site))
+    }
+
+    /// The site directory and the operator's directory from which it was copied, unless one of these graph files was
+    /// edited since. Blocks.
+    pub(crate) fn source_of(&self, graph_files: impl FnOnce() -> BTreeSet<PathBuf>) -> Option<(PathBuf, PathBuf)> {
+        let (version, site) = self.installed()?;
+        let site = normalize_path(site);
+        let is_edited = |file: &PathBuf| file.starts_with(&site) && has_changed_since(file, version.time_ms);
+        let source = version.source.directory.clone()?;
+        (!version.is_edited && !graph_files().iter().any(is_edited)).then_some((site, source))
+    }
+
+    /// The files in the site directory that were edited or added since mgmt installed it. Blocks.
+    pub(crate) fn hand_edits(&self, managed: &[PathBuf]) -> Vec<PathBuf> {
+        let Some(SiteDirectory { path, .. }) = &self.site else { return Vec::new() };
+        let Some(record) = InstalledSite::find(path, self.store.0.host_directory()) else { return Vec::new() };
+        let installed_ms = self.installed().filter(|(it, _)| it.hash.is_some()).map_or(0, |(it, _)| it.time_ms);
+        record.edits(path, managed, installed_ms).unwrap_or_else(|error| {
+            tracing::warn!("cannot look for edits in {}: {error}", path.display());
+            Vec::new()
+        })
+    }
+
+    /// The part of `mgmt status`. `None` unless `graph` is within a site that `apply --agent` installed. Blocks.
+    pub(crate) fn status(&self, graph: &Path, managed: impl FnOnce(&Path) -> Vec<PathBuf>) -> Option<SiteStatus> {
+        let (version, site) = self.installed().filter(|(_, site)| graph.starts_with(site))?;
+        let mut status = version.status();
+        status.edited |= !self.hand_edits(&managed(site)).is_empty();
+        if let Some(open) = self.open_apply().filter(|open| open.version.directory == version.directory) {
+            open.progress(&BootMoment::now()).word().clone_into(&mut status.result);
+        }
+        Some(status)
+    }
+}
+
+/// Why an apply cannot continue after the agent's start.
+fn interruption(open: &OpenApply, settings: &RunSettings) -> Option<String> {
+    let running = settings.service.as_ref().and_then(|start| start.settings.as_ref());
+    if !BootMoment::now().is_in_boot_of(&open.began) {
+        Some("the host rebooted before the change was verified".to_owned())
+    } else if running.is_some_and(|running| !open.site.is_selected_by(&running.graph, &open.version.graph)) {
+        Some("the agent restarted with another `graph` setting".to_owned())
+    } else {
+        restart_failure(open.starts + 1)
+    }
+}

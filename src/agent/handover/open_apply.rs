@@ -1,0 +1,198 @@
+//! The saved state of an apply that is not yet kept or rolled back. It has all that a restarted agent or the rescue timer
+//! needs. Pure.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::rough_duration;
+use serde::{Deserialize, Serialize};
+
+use super::history::{LoginOutcome, SiteVersion};
+use super::installed_site::DirectoryId;
+use super::site_directory::SiteDirectory;
+use super::site_policy::SitePolicy;
+use super::terms::{ApplyTerms, LoginTerms, OnFailure};
+use crate::change::login_groups::LoginGroups;
+use crate::change::machine::ChangeStage;
+use crate::change::notes::{LoginState, LoginVerdict};
+use crate::service::pauses::{BootMoment, HostPause};
+
+/// How long "Roll back?" waits for an answer.
+pub(crate) const QUESTION_TIME: Duration = Duration::from_secs(60);
+/// How long the operator has to log in again.
+pub(crate) const LOGIN_TIME: Duration = Duration::from_secs(120);
+
+/// What a rollback returns to, besides the restore point.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PreviousSite {
+    /// `None` before the first apply.
+    pub(crate) directory: Option<DirectoryId>,
+    /// The paths that its graph managed within the site.
+    pub(crate) managed: Vec<PathBuf>,
+    /// The `graph` line of the agent's own settings file.
+    pub(crate) setting: Option<String>,
+    /// The pauses that the apply ended or marked, as they were before.
+    pub(crate) pauses: Vec<HostPause>,
+    pub(crate) login_groups: Option<LoginGroups>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenApply {
+    pub version: SiteVersion,
+    pub by: String,
+    pub terms: ApplyTerms,
+    /// Whether `mgmt rollback` began it.
+    pub(crate) is_manual_rollback: bool,
+    pub(crate) policy: SitePolicy,
+    pub(crate) site: SiteDirectory,
+    /// Where the site that is not active waits: the new one before the switch, and the previous one afterwards.
+    pub(crate) staged: PathBuf,
+    pub(crate) previous: PreviousSite,
+    /// The resources that were already failing, and that the version does not change.
+    pub(crate) ignored: BTreeSet<String>,
+    pub(crate) stage: ChangeStage,
+    pub(crate) began: BootMoment,
+    /// How often the agent has started since then.
+    pub(crate) starts: u32,
+    /// When the last resource finished.
+    pub(crate) applied: Option<BootMoment>,
+    /// How long the host must stay healthy, once that is known.
+    pub(crate) soak: Option<Duration>,
+    pub(crate) login: Option<LoginState>,
+    pub(crate) is_login_confirmed: bool,
+    /// The start and the length of the present wait for the operator.
+    pub(crate) deadline: Option<(BootMoment, Duration)>,
+    /// Why verification failed.
+    pub(crate) reason: Option<String>,
+    pub(crate) remarks: Vec<String>,
+}
+
+/// What an open apply is doing, for the operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ApplyProgress {
+    Applying,
+    Verifying { soak: Duration, checks: usize },
+    AwaitsLogin { left: Duration },
+    AwaitsDecision { reason: String, left: Duration },
+    RollingBack { reason: String },
+}
+
+impl ApplyProgress {
+    pub const fn word(&self) -> &'static str {
+        match self {
+            Self::Applying => "applying",
+            Self::Verifying { .. } => "verifying",
+            Self::AwaitsLogin { .. } => "awaiting-login",
+            Self::AwaitsDecision { .. } => "awaiting-decision",
+            Self::RollingBack { .. } => "rolling-back",
+        }
+    }
+}
+
+/// A short duration, rounded up to whole seconds.
+pub fn time_left_text(left: Duration) -> String {
+    let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+    if seconds < 120 { format!("{seconds} s") } else { rough_duration(seconds * 1000) }
+}
+
+impl OpenApply {
+    /// The time until the present wait for the operator ends.
+    pub(crate) fn time_left(&self, now: &BootMoment) -> Option<Duration> {
+        self.deadline.as_ref().map(|(start, length)| length.saturating_sub(now.since(start)))
+    }
+
+    pub fn progress(&self, now: &BootMoment) -> ApplyProgress {
+        let reason = self.reason.clone().unwrap_or_default();
+        match (self.stage, self.time_left(now), self.soak) {
+            (ChangeStage::RollingBack, ..) => ApplyProgress::RollingBack { reason },
+            (ChangeStage::Failed, Some(left), _) => ApplyProgress::AwaitsDecision { reason, left },
+            (_, Some(left), _) if !self.is_login_confirmed => ApplyProgress::AwaitsLogin { left },
+            (.., Some(soak)) => ApplyProgress::Verifying { soak, checks: self.policy.checks.len() },
+            (.., None) => ApplyProgress::Applying,
+        }
+    }
+
+    /// Whether `mgmt confirm` would count as the login test now.
+    pub fn awaits_login(&self) -> bool {
+        matches!(self.stage, ChangeStage::Applying | ChangeStage::Soaking)
+            && matches!(self.login, Some(LoginState::Expected | LoginState::Due))
+            && !self.is_login_confirmed
+    }
+
+    /// The failure of anything that would interfere with a rollback. `None` if this change cannot be rolled back.
+    pub fn lock_failure(&self, now: &BootMoment) -> Option<Failure> {
+        let activity = match self.progress(now) {
+            ApplyProgress::Applying => "being applied".to_owned(),
+            ApplyProgress::Verifying { .. } => "being verified".to_owned(),
+            ApplyProgress::AwaitsLogin { left } => format!("waiting up to {} for a new login", time_left_text(left)),
+            ApplyProgress::AwaitsDecision { left, .. } => {
+                format!("waiting up to {} for the decision to roll back", time_left_text(left))
+            }
+            ApplyProgress::RollingBack { .. } => "being rolled back".to_owned(),
+        };
+        let message = format!(
+            "version {} of the site, applied by {}, is {activity}: try again when `mgmt status` shows its result",
+            self.version.number, self.by
+        );
+        self.terms.can_roll_back().then(|| Failure::new(Exit::TryAgain, message))
+    }
+
+    /// Checks that a login proves what it should: that the same operator can open a new connection after the change.
+    pub(crate) fn check_login(&self, by: &str, connected_at: Duration) -> Result<(), Failure> {
+        let number = self.version.number;
+        if !self.awaits_login() {
+            return Err(Failure::new(Exit::Failed, format!("version {number} is not waiting for a login")));
+        }
+        if by != self.by {
+            let message = format!("only {} can confirm version {number}, because it tests that login", self.by);
+            return Err(Failure::new(Exit::NotAllowed, message));
+        }
+        let Some(applied) = &self.applied else {
+            let message = format!("version {number} is still being applied: log in again when it asks you to");
+            return Err(Failure::new(Exit::TryAgain, message));
+        };
+        if connected_at < applied.uptime() {
+            let message = "this SSH connection was opened before the change, so it proves nothing. Open a new one with \
+                `ssh -o ControlPath=none`, and run `sudo mgmt confirm` there";
+            return Err(Failure::new(Exit::Failed, message));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn login_verdict(&self, now: &BootMoment) -> LoginVerdict {
+        match &self.deadline {
+            _ if self.is_login_confirmed => LoginVerdict::Released(LoginState::Works),
+            Some((start, length)) if now.since(start) >= *length => {
+                LoginVerdict::Lost(format!("no new SSH login was confirmed within {}", time_left_text(*length)))
+            }
+            _ => LoginVerdict::Pending,
+        }
+    }
+
+    pub(crate) const fn login_outcome(&self) -> LoginOutcome {
+        match (self.terms.login, self.login) {
+            (LoginTerms::Unaffected, _) => LoginOutcome::Unaffected,
+            (LoginTerms::LockoutAccepted, _) => LoginOutcome::LockoutAccepted,
+            (_, Some(LoginState::Works)) => LoginOutcome::Tested,
+            (_, Some(LoginState::Lost)) => LoginOutcome::Lost,
+            _ => LoginOutcome::Untested,
+        }
+    }
+
+    /// Records a failed verification. The operator gets `question_time` to object to the rollback.
+    pub(crate) fn fail(&mut self, reason: String, question_time: Duration) {
+        self.stage = ChangeStage::Failed;
+        self.reason = Some(reason);
+        self.deadline = (self.terms.on_failure == OnFailure::Ask).then(|| (BootMoment::now(), question_time));
+    }
+
+    /// Starts the rollback. The first reason stays.
+    pub(crate) fn start_rollback(&mut self, reason: Option<String>) {
+        self.stage = ChangeStage::RollingBack;
+        self.reason = self.reason.take().or(reason);
+        self.deadline = None;
+    }
+}

@@ -1,0 +1,61 @@
+//! The part of a site's `deploy` key that also holds for `mgmt apply --agent`: health checks, undo commands and the time
+//! limit.
+
+use std::path::Path;
+use std::time::Duration;
+
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::deploy_settings::DeploySettings;
+use mgmt_site::document;
+use mgmt_site::host_choice::{HostLabels, HostSelector};
+use serde::{Deserialize, Serialize};
+
+/// Without `deploy.limit`, a change that can be rolled back fails if it is still being applied after this time.
+const DEFAULT_LIMIT: Duration = Duration::from_secs(30 * 60);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HealthCheck {
+    pub(crate) command: String,
+    /// Whether it is expected to pass before the change too.
+    pub(crate) before: bool,
+    /// Whether it already failed before the change, so that a rollback would not help.
+    pub(crate) is_excused: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SitePolicy {
+    /// Those of this host.
+    pub(crate) checks: Vec<HealthCheck>,
+    pub(crate) undo: Vec<String>,
+    pub(crate) limit: Duration,
+}
+
+impl SitePolicy {
+    /// Blocks. Loading the graph reports what else is wrong with the file.
+    pub(crate) fn read(graph: &Path, host: &str, labels: &HostLabels) -> Result<Self, Failure> {
+        let settings = read_settings(graph).unwrap_or_default();
+        let mut checks = Vec::new();
+        for check in settings.checks.into_iter().flatten() {
+            let hosts = check.hosts.as_deref().unwrap_or("*").parse::<HostSelector>();
+            let hosts = hosts.map_err(|why| Failure::new(Exit::Graph, format!("deploy: checks: hosts: {why}")))?;
+            if hosts.matches(host, labels) {
+                checks.push(HealthCheck { command: check.cmd, before: check.before, is_excused: false });
+            }
+        }
+        Ok(Self { checks, undo: settings.undo.unwrap_or_default(), limit: settings.limit.unwrap_or(DEFAULT_LIMIT) })
+    }
+
+    pub(crate) fn has_check(&self, command: &str) -> bool {
+        self.checks.iter().any(|check| check.command == command)
+    }
+}
+
+fn read_settings(graph: &Path) -> Option<DeploySettings> {
+    let bytes = document::read(graph).ok()?;
+    // Parsing a large graph once more would slow down every apply.
+    if !document::decode(&bytes).ok()?.contains("deploy") {
+        return None;
+    }
+    let document = document::parse(&bytes).ok()?;
+    Some(DeploySettings::read(document.root().get("deploy")?).0)
+}

@@ -1,0 +1,207 @@
+//! The files of `mgmt apply --agent`: its history, its restore point, and the earlier sites. All functions block.
+//!
+//! | path | holds |
+//! | --- | --- |
+//! | `STATE/deploy/apply` | the [`ApplyHistory`] |
+//! | `STATE/deploy/apply-before/` | the restore point of the open apply |
+//! | `/etc/mgmt/.sites/N/` | the site of version N, if it is mgmt's own, unedited copy |
+//! | `/etc/mgmt/site.before-N/` | any other replaced site. mgmt never deletes it |
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use mgmt_base::failure::Failure;
+use mgmt_host::system::files::state::{Damage, StateFile};
+use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in};
+
+use super::history::{ApplyHistory, VersionResult};
+use super::open_apply::OpenApply;
+use super::site_directory::is_own_copy;
+use crate::change::directory::{ChangeDirectory, Rollback};
+use crate::change::rescue::{AGENT_FAILURE, RescuedChange};
+use crate::service::pauses::{HostPause, PauseFile};
+
+pub(crate) const RESTORE_POINT: &str = "apply-before";
+
+/// What to do with the site that an apply leaves behind.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LeftSite {
+    Missing,
+    Discard,
+    /// Move it to this path.
+    Shelve(PathBuf),
+    /// It may hold work that exists nowhere else.
+    Stays,
+}
+
+#[derive(Debug, Clone)]
+pub struct ApplyStore(pub(crate) ChangeDirectory);
+
+impl ApplyStore {
+    /// The files in this state directory.
+    pub fn new(host_directory: &Path) -> Self {
+        Self(ChangeDirectory::new(host_directory))
+    }
+
+    pub(crate) fn file(&self) -> StateFile<ApplyHistory> {
+        StateFile::new(self.0.path("apply"), 1, Damage::Discard("`mgmt rollback` no longer knows the earlier sites"))
+    }
+
+    /// The history, without the places of kept sites that somebody has removed.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is too new.
+    pub fn load(&self) -> Result<ApplyHistory, Failure> {
+        let mut history = self.file().load()?.unwrap_or_default();
+        forget_missing_sites(&mut history);
+        Ok(history)
+    }
+
+    pub(crate) fn save(&self, history: &ApplyHistory) -> Result<(), Failure> {
+        let folder = self.0.path("");
+        create_private_directories(&folder).map_err(|error| Failure::path("create", &folder, &error))?;
+        Ok(self.file().save(history)?)
+    }
+
+    /// Puts back the host's files, the site, the pauses and the `graph` setting. Returns remarks. Can be repeated.
+    pub(crate) async fn restore(&self, open: &OpenApply, pauses: &[HostPause]) -> Vec<String> {
+        let rollback = Rollback {
+            restore_point: RESTORE_POINT,
+            version: open.version.number,
+            login_groups: open.previous.login_groups.as_ref(),
+            undo_commands: &open.policy.undo,
+        };
+        // The graph may have written within its own site, so the files come first.
+        let mut remarks = self.0.roll_back(&rollback, pauses).await;
+        let result = restore_site(open).and_then(|()| open.site.restore_setting(open.previous.setting.as_deref()));
+        let problems = [result.err(), self.restore_pauses(&open.previous.pauses).err()];
+        remarks.extend(problems.into_iter().flatten().map(|failure| format!("not restored: {failure}")));
+        remarks
+    }
+
+    fn restore_pauses(&self, earlier: &[HostPause]) -> Result<(), Failure> {
+        if earlier.is_empty() {
+            return Ok(());
+        }
+        PauseFile::in_directory(self.0.host_directory()).change(|pauses| {
+            pauses.retain(|pause| !earlier.iter().any(|old| old.began_with(pause)));
+            let missing = earlier.iter().filter(|old| !pauses.iter().any(|pause| pause.is_same(old)));
+            pauses.extend(missing.cloned().collect::<Vec<_>>());
+        })
+    }
+
+    /// Enters the end of an apply into the history, and decides what happens to the site that is not active.
+    pub(crate) fn enter(&self, history: &mut ApplyHistory, open: &OpenApply, result: VersionResult) -> LeftSite {
+        let mut version = open.version.clone();
+        version.result = result;
+        if result == VersionResult::RolledBack {
+            if history.version(version.number).is_none() {
+                history.versions.push(version);
+            }
+            history.trim(&open.site.shelf());
+            return self.inspect(open);
+        }
+        let mut left = self.inspect(open);
+        let previous = history.active.filter(|number| *number != version.number);
+        if let Some(previous) = previous.and_then(|number| history.version_mut(number)) {
+            if open.is_manual_rollback && previous.number > version.number {
+                previous.result = VersionResult::RolledBack;
+            }
+            match left {
+                _ if !previous.directory.is_at(&open.staged) => {}
+                LeftSite::Discard => {
+                    let shelved = open.site.shelf().join(previous.number.to_string());
+                    previous.kept_at = Some(shelved.clone());
+                    left = LeftSite::Shelve(shelved);
+                }
+                _ => {
+                    previous.kept_at = Some(open.staged.clone());
+                    previous.is_edited = previous.hash.is_some();
+                }
+            }
+        }
+        history.activate(version);
+        history.trim(&open.site.shelf());
+        left
+    }
+
+    /// Whether the staged site may be deleted.
+    pub(crate) fn inspect(&self, open: &OpenApply) -> LeftSite {
+        match is_own_copy(&open.staged, self.0.host_directory(), &open.previous.managed) {
+            Ok(None) => LeftSite::Missing,
+            Ok(Some(true)) => LeftSite::Discard,
+            Ok(Some(false)) => LeftSite::Stays,
+            Err(error) => {
+                tracing::warn!("cannot read {}: {error}", open.staged.display());
+                LeftSite::Stays
+            }
+        }
+    }
+
+    /// Removes what a finished apply no longer needs. A failure only wastes space.
+    pub(crate) fn clean_up(&self, history: &ApplyHistory, open: &OpenApply, left: &LeftSite) {
+        if let Err(error) = self.0.discard(RESTORE_POINT) {
+            tracing::warn!("cannot remove {}: {error}", self.0.path(RESTORE_POINT).display());
+        }
+        if let Err(error) = shelve(history, open, left) {
+            tracing::warn!("cannot clean up {}: {error}", open.site.shelf().display());
+        }
+    }
+}
+
+pub(crate) fn forget_missing_sites(history: &mut ApplyHistory) {
+    for version in &mut history.versions {
+        version.kept_at.take_if(|path| !version.directory.is_at(path));
+    }
+}
+
+/// An exchange undoes itself when it is repeated, so this looks at which directory is the site.
+fn restore_site(open: &OpenApply) -> Result<(), Failure> {
+    if !open.version.directory.is_at(&open.site.path) {
+        return Ok(());
+    }
+    let is_gone = open.previous.directory.is_some_and(|directory| !directory.is_at(&open.staged));
+    let result = if is_gone {
+        Err(io::Error::new(io::ErrorKind::NotFound, format!("{} was removed", open.staged.display())))
+    } else {
+        open.site.exchange(&open.staged).and_then(|()| open.site.sync())
+    };
+    result.map_err(|error| Failure::path("put the previous site back into", &open.site.path, &error))
+}
+
+/// A site is deleted only within the shelf, so that a crash cannot leave half of one beside the active site.
+fn shelve(history: &ApplyHistory, open: &OpenApply, left: &LeftSite) -> io::Result<()> {
+    let shelf = open.site.shelf();
+    let target = match left {
+        LeftSite::Discard => Some(shelf.join("discarded")),
+        LeftSite::Shelve(path) => Some(path.clone()),
+        LeftSite::Missing | LeftSite::Stays => None,
+    };
+    if let Some(target) = target {
+        create_private_directories(&shelf)?;
+        ignore_missing(std::fs::remove_dir_all(&target))?;
+        std::fs::rename(&open.staged, target)?;
+    }
+    let Some(sites) = if_present(paths_in(&shelf))? else { return Ok(()) };
+    let is_needed = |path: &PathBuf| history.versions.iter().any(|version| version.kept_at.as_ref() == Some(path));
+    let (needed, others): (Vec<_>, Vec<_>) = sites.into_iter().partition(is_needed);
+    others.iter().try_for_each(std::fs::remove_dir_all)?;
+    if needed.is_empty() { ignore_missing(std::fs::remove_dir(&shelf)) } else { Ok(()) }
+}
+
+impl RescuedChange for ApplyStore {
+    fn is_open(&self) -> Result<bool, Failure> {
+        Ok(self.load()?.open.is_some_and(|open| open.terms.can_roll_back()))
+    }
+
+    async fn rescue(&self, pauses: &[HostPause]) -> Result<(), Failure> {
+        let mut history = self.load()?;
+        let Some(mut open) = history.open.take() else { return Ok(()) };
+        open.start_rollback(Some(AGENT_FAILURE.to_owned()));
+        history.open = Some(open.clone());
+        self.save(&history)?;
+        open.remarks.extend(self.restore(&open, pauses).await);
+        history.open = Some(open);
+        self.save(&history)
+    }
+}

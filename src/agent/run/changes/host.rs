@@ -1,0 +1,115 @@
+//! The steps of a change that are the same for deploys and for `mgmt apply --agent`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mgmt_base::failure::Failure;
+use mgmt_base::plural::some_of;
+use mgmt_engine::resource::CheckEffect;
+use mgmt_resources::traits::Subject;
+use tokio::task::block_in_place;
+use tokio::time::{Instant, sleep};
+
+use crate::deploy::agent_state::graph_choice::SiteSwitch;
+use crate::kinds::subject_of;
+use crate::run::control_handler::AgentControlHandler;
+use crate::service::selector::ResourceSelector;
+
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a rollback waits for cancelled work, which may be that of a package tool.
+const CANCEL_WAIT: Duration = Duration::from_secs(600);
+/// How long a rollback waits for the previous graph.
+const PREVIOUS_GRAPH_WAIT: Duration = Duration::from_secs(30);
+
+pub(in crate::run) struct ChangedHost(pub(in crate::run) Arc<AgentControlHandler>);
+
+impl ChangedHost {
+    /// Starts saving what repairs replace, and saves the ledger. `name` is that of the restore point.
+    pub(in crate::run) fn open_restore_point(&self, name: &str) -> Result<(), Failure> {
+        let AgentControlHandler { deploys, host, pruner, engine, .. } = &*self.0;
+        let path = deploys.directory.path(name);
+        block_in_place(|| {
+            host.safety.restore_point.open(&path).map_err(|error| Failure::path("write", &path, &error))?;
+            // The copy must have what the latest repairs created and removed.
+            pruner.settle(pruner.has_removals().then(|| engine.snapshot()).as_ref());
+            pruner.file.save_copy(&path)
+        })
+    }
+
+    pub(in crate::run) fn close_restore_point(&self) {
+        self.0.host.safety.restore_point.close();
+    }
+
+    /// Does nothing unless systemd runs the agent.
+    pub(in crate::run) async fn arm_rescue(&self) -> Result<(), Failure> {
+        match &self.0.deploys.rescue {
+            Some(rescue) => rescue.arm().await,
+            None => Ok(()),
+        }
+    }
+
+    pub(in crate::run) async fn disarm_rescue(&self) {
+        // After a failure, the timer removes itself when it finds no open change.
+        if let Some(rescue) = &self.0.deploys.rescue
+            && let Err(failure) = rescue.disarm().await
+        {
+            tracing::warn!("cannot remove the rescue timer: {failure}");
+        }
+    }
+
+    /// Rechecks the resources that only observe, because their own interval may be longer than the soak. The next sample
+    /// finds them busy, or has their results.
+    pub(in crate::run) fn repeat_observations(&self) {
+        let graph = self.0.engine.graph();
+        let observes = |number: usize| graph.vertices()[number].resource.traits().check_effect == CheckEffect::Observes;
+        self.0.engine.recheck(|id, _| graph.number(id).is_some_and(observes));
+    }
+
+    /// Returns whether the agent is about to restart. A binary that is not usable is replaced by the old one.
+    pub(in crate::run) async fn check_program(&self) -> Result<bool, String> {
+        let deploys = &self.0.deploys;
+        let restarts = deploys.switch(SiteSwitch::CheckProgram).await.map_err(|why| {
+            match deploys.rescue.as_ref().map(|rescue| block_in_place(|| rescue.restore_program())) {
+                Some(Err(failure)) => format!("{why}; {failure}"),
+                _ => why,
+            }
+        })?;
+        self.0.refusal().filter(|_| !restarts).map_or(Ok(restarts), Err)
+    }
+
+    pub(in crate::run) fn is_all_paused(&self) -> bool {
+        self.0.pauses.in_force().iter().any(|pause| pause.target == ResourceSelector::Everything)
+    }
+
+    /// Waits until the whole host is no longer paused, and stops the graph.
+    pub(in crate::run) async fn stop_graph(&self) {
+        while self.is_all_paused() {
+            sleep(PAUSE_POLL_INTERVAL).await;
+        }
+        drop(self.0.deploys.switch(SiteSwitch::Clear).await);
+    }
+
+    pub(in crate::run) async fn wait_for_cancelled_work(&self) {
+        self.wait_until_idle(CANCEL_WAIT).await;
+    }
+
+    /// Waits for the graph that a rollback loaded, and lets commands run again. Returns a remark on changed accounts.
+    pub(in crate::run) async fn settle_previous_graph(&self) -> Option<String> {
+        self.wait_until_idle(PREVIOUS_GRAPH_WAIT).await;
+        self.0.host.safety.set_repeats_no_commands(false);
+        // The engine was empty before, so each change is the work of the previous graph.
+        let vertices = self.0.snapshot().vertices;
+        let accounts = vertices.iter().filter(|it| it.changes > 0 && subject_of(&it.id) == Subject::Account);
+        let names = some_of(accounts.map(|it| &it.id));
+        (!names.is_empty()).then(|| format!("accounts reverted, with any revoked access: {names}"))
+    }
+
+    async fn wait_until_idle(&self, limit: Duration) {
+        let deadline = Instant::now() + limit;
+        let engine = &self.0.engine;
+        while (engine.convergence().0.is_none() || !engine.working().is_empty()) && Instant::now() < deadline {
+            sleep(IDLE_POLL_INTERVAL).await;
+        }
+    }
+}

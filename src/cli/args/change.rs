@@ -1,0 +1,95 @@
+//! The arguments for verifying, confirming and rolling back a change to this host.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args as ArgGroup;
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::time::parse_seconds;
+
+use crate::cli::print::OutputArgs;
+
+/// How a site that is handed to the agent is verified.
+#[derive(Debug, Clone, ArgGroup)]
+#[command(next_help_heading = "Verification")]
+pub struct ApplyVerificationArgs {
+    /// Roll back if verification fails [default: only after confirmation at the prompt]
+    #[arg(long, conflicts_with = "no_rollback")]
+    pub rollback: bool,
+    /// Keep the change even if verification fails
+    #[arg(long)]
+    pub no_rollback: bool,
+    /// How long services must stay healthy after a change [default: 5s]
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
+    pub soak: Option<Duration>,
+    /// Do not run the site's health checks (deploy.checks)
+    #[arg(long)]
+    pub no_checks: bool,
+    /// Apply a change that ends your SSH or sudo access, and skip the login test
+    #[arg(long)]
+    pub accept_lockout: bool,
+}
+
+/// For the plan of a copy that is about to replace the agent's site.
+#[derive(Debug, Clone)]
+pub(crate) struct SiteReplacement {
+    /// The directory of the copy now.
+    pub(crate) copy: PathBuf,
+    /// Its directory afterwards.
+    pub(crate) site: PathBuf,
+    /// The graph that runs now, within `site`.
+    pub(crate) running_graph: Option<PathBuf>,
+    /// Whether the apply ends the `undo` and `edit` pauses of the resources that it corrects.
+    pub(crate) ends_pauses: bool,
+}
+
+/// `mgmt rollback`
+#[derive(Debug, ArgGroup)]
+#[command(after_help = "The agent keeps three earlier versions of the site, including the last verified one. This \
+    command applies one of them again, with the usual plan, pruning and verification. Your own copy of the site is \
+    not changed. To roll back a deploy, use `mgmt deploy rollback`.\n\n\
+    Examples:\n  \
+    mgmt rollback         # return to the newest earlier version that did not fail\n  \
+    mgmt rollback --list\n  \
+    mgmt rollback 7")]
+pub struct RollbackArgs {
+    /// The version to return to [default: the newest earlier one that did not fail]
+    #[arg(value_name = "VERSION")]
+    pub number: Option<u64>,
+    /// List the versions, and change nothing
+    #[arg(long, conflicts_with_all = ["number", "yes", "ApplyVerificationArgs"])]
+    pub list: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Host name and state directory.
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+    /// How the earlier version is verified.
+    #[command(flatten)]
+    pub verification: ApplyVerificationArgs,
+}
+
+/// `mgmt confirm`
+#[derive(Debug, ArgGroup)]
+#[command(after_help = "Lists what needs confirmation, and asks about each item: removals above the limit, remnants \
+    (orphaned resources), changes held after an upgrade, unfinished repairs and recreated databases. Without a \
+    terminal, it only lists them.\n\n\
+    While `mgmt apply --agent` waits for a new SSH login, this command confirms that login and nothing else.\n\n\
+    Examples:\n  \
+    mgmt confirm\n  \
+    mgmt confirm 'file[/srv/www/]' --yes")]
+pub struct ConfirmArgs {
+    /// A `kind[name]`, a pattern, or a path [default: everything that needs confirmation]
+    #[arg(value_name = "ITEM")]
+    pub items: Vec<String>,
+    /// Confirm the given items without asking
+    #[arg(short, long, requires = "items")]
+    pub yes: bool,
+    /// Host name and state directory.
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+}

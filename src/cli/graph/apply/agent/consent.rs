@@ -1,0 +1,173 @@
+//! Shows the plan of a handover with its risks, asks the operator, and derives the terms that the agent gets.
+
+use std::io::{IsTerminal as _, Write as _};
+
+use mgmt_agent::deploy::files::git::{Ancestry, GitCheckout};
+use mgmt_agent::handover::history::SiteVersion;
+use mgmt_agent::handover::terms::{ApplyTerms, DEFAULT_SOAK, LoginTerms, OnFailure, SiteSource};
+use mgmt_agent::handover::{CopyDestination, have_same_contents};
+use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::failure::{Exit, Failure, print_message};
+use mgmt_base::plural::some_of;
+use mgmt_host::system::process_tree::SshSession;
+
+use super::Handover;
+use super::copy_plan::CopyPlan;
+use super::outcome::origin_text;
+use crate::cli::operate::dialog::{asks, confirm, declined, read_answer};
+use crate::cli::print::{Colour, ResultStyle};
+
+/// Where a site comes from, and what would be lost with the site that it replaces.
+pub(super) struct SiteReview {
+    source: SiteSource,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Fails if an option needs an agent that verifies, and this one does not.
+pub(super) fn check_support(handover: &Handover<'_>, destination: &CopyDestination) -> Result<(), Failure> {
+    if destination.history.is_some() {
+        return Ok(());
+    }
+    let problem = "the agent runs an older mgmt release, which can neither verify nor roll back a change";
+    let remedy = "Run `systemctl reload mgmt` to start the installed release";
+    if handover.verification.rollback {
+        return Err(Failure::new(Exit::Unavailable, problem).with_hint(remedy));
+    }
+    tracing::warn!("{problem}. {remedy}");
+    Ok(())
+}
+
+pub(super) fn review_site(handover: &Handover<'_>, destination: &CopyDestination) -> SiteReview {
+    let checkout = GitCheckout::containing(&handover.origin.top).filter(|_| handover.restores.is_none());
+    let active = destination.history.as_ref().and_then(|history| history.active_version());
+    let outdated =
+        checkout.as_ref().zip(active).and_then(|((checkout, _), active)| outdated_checkout(checkout, active));
+    SiteReview {
+        source: SiteSource {
+            directory: Some(handover.origin.top.clone()),
+            commit: checkout.as_ref().map(|(checkout, _)| checkout.commit().to_owned()),
+            is_dirty: checkout.is_some_and(|(_, is_dirty)| is_dirty),
+        },
+        warnings: lost_edits(destination).into_iter().chain(outdated).collect(),
+    }
+}
+
+/// Only a certain gap is a warning. A shallow clone cannot tell.
+fn outdated_checkout(checkout: &GitCheckout, active: &SiteVersion) -> Option<String> {
+    let commit = active.source.commit.as_deref().filter(|commit| *commit != checkout.commit())?;
+    (checkout.ancestry(commit) == Ok(Ancestry::Missing)).then(|| {
+        format!(
+            "your checkout lacks commit {commit}, which {} applied as version {}, so this apply would undo that commit. \
+             Run `git pull` or merge the commit first",
+            Printable(active.by.as_deref().unwrap_or("somebody")),
+            active.number
+        )
+    })
+}
+
+/// An edit that the new site has too is not lost.
+fn lost_edits(destination: &CopyDestination) -> Option<String> {
+    let CopyDestination { site, copy, hand_edits, .. } = destination;
+    let lost = hand_edits.iter().filter(|path| !have_same_contents(&site.join(path), &copy.join(path)));
+    let names = some_of(lost.map(|path| Printable(&path.to_string_lossy()).to_string()));
+    (!names.is_empty()).then(|| {
+        format!(
+            "somebody edited {names} in the agent's copy, {}, and this site lacks those edits. The edited copy will be \
+             kept beside it",
+            site.display()
+        )
+    })
+}
+
+/// Prints the plan, and asks for confirmation where that is needed.
+pub(super) fn agree_on_terms(
+    handover: &Handover<'_>,
+    plan: &CopyPlan,
+    destination: &CopyDestination,
+    style: ResultStyle,
+) -> Result<ApplyTerms, Failure> {
+    let options = handover.verification;
+    let can_ask = asks(handover.yes);
+    let needs_consent = plan.has_changes || !plan.corrected.is_empty() || !plan.site.warnings.is_empty();
+    let is_prompted = can_ask && (needs_consent || handover.restores.is_some());
+    let rolls_back = options.rollback || (is_prompted && !options.no_rollback && destination.history.is_some());
+    let terms = ApplyTerms {
+        source: plan.site.source.clone(),
+        on_failure: match (rolls_back, can_ask) {
+            (false, _) => OnFailure::Keep,
+            (true, true) => OnFailure::Ask,
+            (true, false) => OnFailure::RollBack,
+        },
+        soak: options.soak.unwrap_or(DEFAULT_SOAK),
+        runs_checks: !options.no_checks,
+        only_changes_files: plan.effects.only_changes_files && !plan.access.needs_login_test,
+        login: login_terms(handover, plan, rolls_back),
+        irreversible: plan.effects.irreversible.clone(),
+        corrected: plan.corrected.clone(),
+        ends_pauses: is_prompted,
+    };
+    let text = format!("{}{}", plan.text, notes(&terms, style));
+    if !handover.output.is_data() {
+        Failure::unless_closed(std::io::stdout().write_all(text.as_bytes()))?;
+    } else if is_prompted {
+        print_message(&text);
+    }
+    match plan.access.lockout.as_ref().filter(|_| !options.accept_lockout) {
+        Some(_) if is_prompted => confirm_lockout(&destination.hostname)?,
+        Some(lockout) if options.rollback => {
+            let failure = Failure::new(Exit::Graph, format!("nothing was changed: {lockout}"));
+            return Err(failure.with_hint("If that is intended, add --accept-lockout"));
+        }
+        _ if is_prompted => confirm(&question(handover, rolls_back), false)?,
+        _ => {}
+    }
+    Ok(terms)
+}
+
+fn login_terms(handover: &Handover<'_>, plan: &CopyPlan, rolls_back: bool) -> LoginTerms {
+    let has_lockout = plan.access.lockout.is_some();
+    let is_accepted = handover.verification.accept_lockout || (has_lockout && asks(handover.yes));
+    if !plan.access.needs_login_test && !has_lockout {
+        LoginTerms::Unaffected
+    } else if is_accepted {
+        LoginTerms::LockoutAccepted
+    } else if rolls_back && std::io::stdin().is_terminal() && SshSession::of_this_process() != SshSession::None {
+        LoginTerms::Test
+    } else {
+        LoginTerms::Untested
+    }
+}
+
+/// What the operator should know about the terms before agreeing.
+fn notes(terms: &ApplyTerms, style: ResultStyle) -> String {
+    let mut notes = Vec::new();
+    let corrected = some_of(terms.corrected.iter().map(|id| &id.0));
+    if !corrected.is_empty() && terms.ends_pauses {
+        notes.push(format!("this apply ends the `undo` or `edit` pause of {corrected}, whose declaration changed"));
+    } else if !corrected.is_empty() {
+        notes.push(format!("{corrected} stays paused by `mgmt undo` or `mgmt edit`, although its declaration changed"));
+    }
+    if terms.can_roll_back() && !terms.irreversible.is_empty() {
+        notes.push(format!("a rollback cannot undo {}", some_of(terms.irreversible.iter().map(|id| &id.0))));
+    }
+    if terms.login == LoginTerms::Test {
+        notes.push(
+            "this change affects access, so it is kept only after you log in over a new SSH connection".to_owned(),
+        );
+    }
+    notes.iter().map(|note| style.line(Colour::Yellow, "note: ", &Escaped(note).to_string())).collect()
+}
+
+fn question(handover: &Handover<'_>, rolls_back: bool) -> String {
+    match handover.restores {
+        Some(version) => format!("Return to version {} ({})?", version.number, origin_text(&version.status())),
+        None if rolls_back => "Apply these changes, and roll back if verification fails?".to_owned(),
+        None => "Apply these changes?".to_owned(),
+    }
+}
+
+fn confirm_lockout(hostname: &str) -> Result<(), Failure> {
+    let prompt =
+        format!("The lockout above will not be rolled back. To apply anyway, type the host name ({hostname}):");
+    if read_answer(&prompt)? == hostname { Ok(()) } else { Err(declined()) }
+}

@@ -1,0 +1,35 @@
+//! What a plan means for a rollback.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use mgmt_agent::service::index::StoredId;
+use mgmt_engine::{Graph, Id};
+use mgmt_resources::kind::ResourceRelations;
+
+#[derive(Debug, Default)]
+pub(in crate::cli) struct PlannedEffects {
+    /// The changes that a rollback would not undo.
+    pub(in crate::cli) irreversible: BTreeSet<StoredId>,
+    /// Whether the plan only writes files, and none that the agent needs in order to start.
+    pub(in crate::cli) only_changes_files: bool,
+}
+
+fn concerns_agent(path: &Path) -> bool {
+    path.starts_with("/etc/systemd") || path.iter().any(|part| part.as_encoded_bytes().starts_with(b"mgmt"))
+}
+
+impl PlannedEffects {
+    pub(super) fn of(changing: &[&Id], graph: &Graph, relations: &[ResourceRelations]) -> Self {
+        let mut effects = Self { irreversible: BTreeSet::new(), only_changes_files: true };
+        for id in changing {
+            let Some(relations) = graph.number(id).and_then(|number| relations.get(number)) else { continue };
+            if !relations.traits.is_reversible {
+                effects.irreversible.insert(StoredId((*id).clone()));
+            }
+            effects.only_changes_files &=
+                relations.traits.writes_contents() && !relations.written_paths().any(concerns_agent);
+        }
+        effects
+    }
+}

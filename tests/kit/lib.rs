@@ -17,6 +17,7 @@ pub mod proc_folder;
 pub mod process;
 pub mod random;
 pub mod site_operator;
+pub mod terminal;
 pub mod wait;
 
 pub use mgmt_testkit_needs::needs;

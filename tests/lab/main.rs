@@ -57,6 +57,7 @@ mod masters;
 mod mesh_addresses;
 mod mesh_forming;
 mod needrestart;
+mod one_server;
 mod origins;
 mod other_programs;
 mod package_stories;

@@ -2,6 +2,7 @@
 mod agent;
 mod archives;
 mod clones;
+mod confirm;
 mod crashes;
 mod edited_files;
 mod failed_repairs;
@@ -15,6 +16,8 @@ mod own_graph;
 mod pauses;
 mod records;
 mod removals;
+mod site_versions;
 mod swapped_sites;
+mod verification;
 mod whole_input;
 mod yield_to;

@@ -1,6 +1,9 @@
 //! `mgmt apply SITE --agent`. The agent's settings are in `etc`, and `OUT` in a graph is the directory that it manages.
 
+use std::process::Stdio;
+
 use mgmt_testkit::process::{MGMT, TestProcess, run_to_end};
+use mgmt_testkit::terminal::TerminalSession;
 use mgmt_testkit::wait::wait_until;
 
 use crate::site::{SiteDirectory, assert_has, site};
@@ -11,9 +14,22 @@ pub(super) fn host_with(files: &str) -> (SiteDirectory, TestProcess) {
     host.directory("etc/graph.d");
     let out = host.directory("out");
     host.shell(&format!("grep -rl OUT . | xargs -r sed -i 's|OUT|{}|g'", out.display()));
-    let agent = host.agent("agent --config etc --hostname h".split(' '));
-    host.wait_for_output("status", "converged");
+    let agent = start_agent(&host);
     (host, agent)
+}
+
+/// Its soak and its patience with health checks are a tenth as long as usual.
+pub(super) fn start_agent(host: &SiteDirectory) -> TestProcess {
+    let mut command = host.command("agent --config etc --hostname h".split(' '));
+    let agent = TestProcess::spawn_logged(command.env("MGMT_TEST_TIMER_DIVISOR", "10").stdout(Stdio::null()));
+    host.wait_for_output("status", "converged");
+    agent
+}
+
+/// Runs a line at a terminal.
+pub(super) fn at_terminal(host: &SiteDirectory, line: &str) -> TerminalSession {
+    let line = format!("stty cols 1000; exec \"$MGMT\" --color never {line}");
+    TerminalSession::start(host.command_of(&["script"], ["-qec", &line, "/dev/null"]).env("MGMT", &*MGMT))
 }
 
 const SITE: &str = "
@@ -28,7 +44,7 @@ resources:
 good";
 
 fn settings_entries(host: &SiteDirectory) -> String {
-    host.shell("LC_ALL=C ls -A etc | xargs").trim().to_owned()
+    host.shell("LC_ALL=C ls -A etc | grep -vx .sites | xargs").trim().to_owned()
 }
 
 #[test]

@@ -1,0 +1,266 @@
+# Edits to the site beside this file. `edit` runs in a copy of the site, which an operator then applies at a terminal over
+# SSH. The operator agrees to everything, except to a lockout. The mistakes and their endings are model-labelled.
+#
+# ends  refused      nothing was changed
+#       rolled-back  the server works again
+#       reported     the change stays, with a warning or an error
+#       silent       the change stays and breaks the server, but mgmt says that it is verified
+#       harmless     the change stays, the server works, and mgmt warns of nothing
+# says  a text that the terminal shows
+
+# The application
+- name: a bad import
+  edit: |-
+    sed -i 's/^import json/import jsno/' shop.py
+  ends: rolled-back
+  says: "svc[shop]"
+- name: a syntax error
+  edit: |-
+    sed -i 's/def do_GET(self):/def do_GET(self)/' shop.py
+  ends: rolled-back
+  says: "svc[shop]"
+- name: a crash after two seconds
+  edit: |-
+    sed -i 's/^server.serve_forever/import os, threading; threading.Timer(2, os._exit, [1]).start()\n&/' shop.py
+  ends: rolled-back
+  says: "svc[shop]"
+- name: a clean exit after two seconds
+  edit: |-
+    sed -i 's/^server.serve_forever/import os, threading; threading.Timer(2, os._exit, [0]).start()\n&/' shop.py
+  ends: rolled-back
+  says: "svc[shop]"
+- name: every request fails
+  edit: |-
+    sed -i 's/send_response(200)/send_response(500)/' shop.py
+  ends: rolled-back
+  says: "the check"
+- name: every request hangs
+  edit: |-
+    sed -i 's/self.send_response(200)/__import__("time").sleep(999)/' shop.py
+  ends: rolled-back
+  says: "the check"
+- name: invalid JSON
+  edit: |-
+    sed -i 's/8000,/8000/' shop.json
+  ends: rolled-back
+  says: "svc[shop]"
+- name: another port than the proxy uses
+  edit: |-
+    sed -i s/8000/8001/ shop.json
+  ends: rolled-back
+  says: "the check"
+- name: a port that is in use
+  edit: |-
+    sed -i s/8000/8080/ shop.json
+  ends: rolled-back
+  says: "svc[shop]"
+- name: an unreadable configuration
+  edit: |-
+    sed -i "s/'0640'/'0600'/" graph.yaml
+  ends: rolled-back
+  says: "svc[shop]"
+- name: a wrong path in the unit
+  edit: |-
+    sed -i s,/opt/shop.py,/opt/shop/shop.py, shop.service
+  ends: rolled-back
+  says: "svc[shop]"
+- name: an unknown user in the unit
+  edit: |-
+    sed -i s/User=shop/User=www/ shop.service
+  ends: rolled-back
+  says: "svc[shop]"
+- name: the code moves, but the unit does not follow
+  edit: |-
+    sed -i 's,path: /opt/shop.py,path: /opt/app.py,' graph.yaml
+  ends: rolled-back
+- name: the service is declared stopped
+  edit: |-
+    sed -i '/^  svc:/,/state/s/running/stopped/' graph.yaml
+  ends: rolled-back
+  says: "the check"
+- name: a missing source file
+  edit: |-
+    sed -i 's/source: shop.py/source: app.py/' graph.yaml
+  ends: rolled-back
+  says: "site/app.py"
+
+# nginx
+- name: a misspelled directive
+  edit: |-
+    sed -i s/proxy_pass/proxy_pas/ nginx.conf
+  ends: rolled-back
+  says: "svc[nginx]"
+- name: a missing semicolon
+  edit: |-
+    sed -i 's/8080;/8080/' nginx.conf
+  ends: rolled-back
+  says: "svc[nginx]"
+- name: a wrong upstream port
+  edit: |-
+    sed -i s/8000/800/ nginx.conf
+  ends: rolled-back
+  says: "the check"
+- name: a missing certificate
+  edit: |-
+    sed -i 's,listen 8080;,& listen 8443 ssl; ssl_certificate /etc/ssl/shop.pem;,' nginx.conf
+  ends: rolled-back
+  says: "svc[nginx]"
+- name: a second port that is in use
+  edit: |-
+    sed -i 's/listen 8080;/& listen 22;/' nginx.conf
+  ends: rolled-back
+  says: "svc[nginx]"
+- name: the virtual host is dropped
+  edit: |-
+    sed -i '/conf.d.shop.conf/,+2d' graph.yaml
+  ends: rolled-back
+  says: "the check"
+- name: a broken virtual host without notify
+  edit: |-
+    sed -i s/proxy_pass/proxy_pas/ nginx.conf; sed -i '/svc.nginx/d' graph.yaml
+  ends: reported
+  says: "does not notify svc[nginx]"
+
+# The graph
+- name: a misspelled parameter
+  edit: |-
+    sed -i 's/schedule:/shedule:/' graph.yaml
+  ends: refused
+  says: "graph.yaml:"
+- name: an invalid schedule
+  edit: |-
+    sed -i 's/30 2 \*/30 25 */' graph.yaml
+  ends: refused
+  says: "graph.yaml:"
+- name: a notification of an unknown service
+  edit: |-
+    sed -i 's/svc.nginx./svc[ngnix]/' graph.yaml
+  ends: refused
+  says: "graph.yaml:"
+- name: a misspelled package
+  edit: |-
+    sed -i 's/^  pkg:/&\n  - name: ngnix-extras/' graph.yaml
+  ends: rolled-back
+  says: "pkg[ngnix-extras]"
+- name: a failing migration
+  edit: |-
+    printf '  exec:\n  - {name: migrate, cmd: /bin/false, creates: /opt/migrated}\n' >>graph.yaml
+  ends: rolled-back
+  says: "Not undone: exec[migrate]"
+- name: an unknown owner
+  edit: |-
+    sed -i 's/group: shop/group: shops/' graph.yaml
+  ends: rolled-back
+  says: "shops"
+
+# Access
+- name: sshd moves to a port that the firewall blocks
+  edit: |-
+    sed -i 's/Port 22/Port 2222/' sshd.conf
+  ends: rolled-back
+  says: "no new SSH login"
+- name: a misspelled sshd option
+  edit: |-
+    sed -i s/PasswordAuth/PaswordAuth/ sshd.conf
+  ends: rolled-back
+  says: "svc[ssh]"
+- name: AllowGroups omits the operator
+  edit: |-
+    sed -i s/staff-ssh/adm/ sshd.conf
+  ends: refused
+  says: "type the host name"
+- name: AllowUsers omits the operator
+  edit: |-
+    echo AllowUsers bela >>sshd.conf
+  ends: refused
+  says: "type the host name"
+- name: the operator leaves the sudo group
+  edit: |-
+    sed -i 's/\[sudo, /[/' graph.yaml
+  ends: refused
+  says: "type the host name"
+- name: the operator leaves the SSH group
+  edit: |-
+    sed -i 's/sudo, staff-ssh/sudo/' graph.yaml
+  ends: refused
+  says: "type the host name"
+- name: the operator gets a wrong key
+  edit: |-
+    key=$(grep -o 'ssh-ed25519 [^ ]* bela' graph.yaml); sed -i "s,ssh-ed25519 [^ ]* ops,$key," graph.yaml
+  ends: rolled-back
+  says: "no new SSH login"
+- name: the operator gets a shell that is not installed
+  edit: |-
+    sed -i s,/bin/bash,/bin/zsh, graph.yaml
+  ends: rolled-back
+  says: "Rolled back"
+- name: a syntax error in sudoers
+  edit: |-
+    sed -i 's/NOPASSWD: ALL/NOPASSWD ALL/' graph.yaml
+  ends: rolled-back
+  says: "no new SSH login"
+- name: sshd is declared stopped
+  edit: |-
+    sed -i '/name: ssh$/,/state/s/running/stopped/' graph.yaml
+  ends: refused
+  says: "type the host name"
+- name: the firewall denies SSH
+  edit: |-
+    sed -i 's/port: 22$/&\n    action: deny/' graph.yaml
+  ends: rolled-back
+  says: "no new SSH login"
+- name: the firewall admits SSH only from another network
+  edit: |-
+    sed -i 's,port: 22$,&\n    action: deny\n  - port: 22\n    from: 198.51.100.0/24,' graph.yaml
+  ends: rolled-back
+  says: "no new SSH login"
+
+# Health checks run on the host, so they cannot see this one
+- name: the firewall denies the web port
+  edit: |-
+    sed -i 's/port: 8080$/&\n    action: deny/' graph.yaml
+  ends: silent
+
+# Harmless edits
+- name: a new message of the day
+  edit: |-
+    sed -i "s/The shop's server/Hello/" graph.yaml
+  ends: harmless
+- name: a new greeting
+  edit: |-
+    sed -i 's/Welcome to the shop/Welcome to the shop!/' shop.json
+  ends: harmless
+- name: a release that starts slowly
+  edit: |-
+    sed -i 's/^import json/&, time; time.sleep(3)/' shop.py
+  ends: harmless
+- name: a new application port, also in the proxy
+  edit: |-
+    sed -i s/8000/8001/ shop.json nginx.conf
+  ends: harmless
+- name: an nginx option
+  edit: |-
+    sed -i 's/listen 8080;/& gzip on;/' nginx.conf
+  ends: harmless
+- name: a restart delay in the unit
+  edit: |-
+    sed -i 's/^Restart=.*/&\nRestartSec=1/' shop.service
+  ends: harmless
+- name: a new backup time
+  edit: |-
+    sed -i 's/30 2 /15 3 /' graph.yaml
+  ends: harmless
+- name: an sshd option
+  edit: |-
+    echo 'X11Forwarding no' >>sshd.conf
+  ends: harmless
+  says: "a new login works"
+- name: another open port
+  edit: |-
+    echo '  - port: 8443' >>graph.yaml
+  ends: harmless
+  says: "a new login works"
+- name: a colleague gets sudo
+  edit: |-
+    sed -i 's/\[staff-ssh\]/[sudo, staff-ssh]/' graph.yaml
+  ends: harmless

@@ -1,0 +1,168 @@
+//! One server with the site of this folder, and an operator's machine that reaches it only through the network.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use mgmt_testkit::process::ProgramOutput;
+use mgmt_testkit::terminal::TerminalSession;
+use mgmt_testkit::wait::{delay_for, wait_within};
+
+use crate::tools::network::LabNetwork;
+use crate::tools::systemd_host::{SystemdHost, script};
+use crate::tools::test_size::TIMER_DIVISOR_VARIABLE;
+
+const PACKAGES: [&str; 4] = ["nginx", "openssh-server", "sudo", "ufw"];
+/// The operator's working copy.
+pub(super) const SITE: &str = "/srv/site";
+/// The agent's timers run twice as fast, so this soak lasts the usual five seconds.
+pub(super) const APPLY: &str = "sudo mgmt --color never apply /srv/site --agent --soak 10s";
+pub(super) const LOGIN_REQUEST: &str = "Log in over a NEW SSH connection";
+/// Covers a login test that fails, and its rollback, on a busy machine.
+const APPLY_TIME_MAX: Duration = Duration::from_secs(300);
+/// How long a server may take to work after a boot.
+const START_TIME_MAX: Duration = Duration::from_secs(120);
+
+pub(super) struct Server {
+    pub(super) host: SystemdHost,
+    network: LabNetwork,
+    directory: tempfile::TempDir,
+}
+
+impl Server {
+    /// Sets the server up, and saves its disk. [`Self::restore`] then starts it.
+    pub(super) fn build() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let repository = directory.path().join("repository").display().to_string();
+        script("packagekit-repo", &["new", &repository]);
+        script("packagekit-repo", &[&["debian", &repository][..], &PACKAGES].concat());
+        let network = LabNetwork::new(2);
+        let host = SystemdHost::boot_with(&["--netns", &network.namespace(1), "--size", "2G"]);
+        host.attach_repository(&repository);
+        let server = Self { host, network, directory };
+        server.copy_site();
+        let timers = format!("[Service]\nEnvironment={TIMER_DIVISOR_VARIABLE}=2\n");
+        server.host.write("/etc/systemd/system/mgmt.service.d/timers.conf", &timers);
+        server.host.sh(&format!(
+            "hostname shop; echo shop >/etc/hostname; echo 127.0.1.1 shop >>/etc/hosts; : >/etc/resolv.conf
+            rm -rf /var/lib/mgmt /etc/mgmt /etc/ssh/ssh_host_* /var/lib/man-db/auto-update
+            apt-get install -qy {}; mgmt setup; mgmt apply {SITE}",
+            PACKAGES.join(" ")
+        ));
+        server.host.control("save", &[]);
+        server
+    }
+
+    fn copy_site(&self) {
+        let source = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/one_server/site");
+        let keys = ["ops", "bela"].map(|name| {
+            let file = self.directory.path().join(name).display().to_string();
+            self.in_network(2, &format!("ssh-keygen -qt ed25519 -N '' -C {name} -f {file}; cat {file}.pub"))
+        });
+        for entry in std::fs::read_dir(source).unwrap().map(Result::unwrap) {
+            let text = std::fs::read_to_string(entry.path()).unwrap();
+            let text = text.replace("OPS_KEY", keys[0].trim()).replace("BELA_KEY", keys[1].trim());
+            self.host.write(&format!("{SITE}/{}", entry.file_name().display()), &text);
+        }
+    }
+
+    fn network_command(&self, number: usize) -> Command {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.network.namespace(number)]).stdin(Stdio::null());
+        command
+    }
+
+    #[track_caller]
+    fn in_network(&self, number: usize, line: &str) -> String {
+        ProgramOutput::run(self.network_command(number).args(["sh", "-ec", line])).expect_code(0).out
+    }
+
+    /// The network outlives the host, but a real firewall does not outlive a boot.
+    fn boot(&self, how: &str) {
+        self.in_network(1, "nft flush ruleset");
+        self.host.control(how, &[]);
+    }
+
+    /// Returns to the saved disk, and hands the site to the agent as version 1. overlayfs could not rename a site that
+    /// was on the saved disk.
+    pub(super) fn restore(&self) {
+        self.host.control("stop", &["--kill"]);
+        self.boot("restore");
+        self.host.wait_for("mgmt status", "converged");
+        self.host.wait_for("curl -sS http://127.0.0.1:8080/", "Welcome");
+        self.host.sh(&format!("mgmt apply {SITE} --agent"));
+        self.assert_works("at first");
+    }
+
+    pub(super) fn reboot(&self, stop_options: &[&str]) {
+        self.host.control("stop", stop_options);
+        self.boot("start");
+    }
+
+    pub(super) fn edit(&self, line: &str) {
+        let checksum = || self.host.sh(&format!("cat {SITE}/* | cksum"));
+        let before = checksum();
+        self.host.sh(&format!("cd {SITE}; {line}"));
+        assert_ne!(checksum(), before, "this changes nothing: {line}");
+    }
+
+    fn ssh(&self, user: &str, options: &[&str], line: &str) -> Command {
+        let mut command = self.network_command(2);
+        command.args(["ssh", "-F", "none", "-i"]).arg(self.directory.path().join(user));
+        let settings =
+            ["BatchMode=yes", "ConnectTimeout=15", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null"];
+        for setting in settings.into_iter().chain(["LogLevel=ERROR"]) {
+            command.args(["-o", setting]);
+        }
+        command.args(options).arg(format!("{user}@{}", self.network.address(1))).arg(line);
+        command
+    }
+
+    /// Runs a line over a new connection, unless the options name a shared one.
+    pub(super) fn run_as(&self, user: &str, options: &[&str], line: &str) -> ProgramOutput {
+        ProgramOutput::run_within(APPLY_TIME_MAX, &mut self.ssh(user, options, line))
+    }
+
+    pub(super) fn at_terminal(&self, options: &[&str], line: &str) -> TerminalSession {
+        let options = [&["-tt"], options].concat();
+        let mut terminal = TerminalSession::start(&mut self.ssh("ops", &options, &format!("stty cols 1000; {line}")));
+        terminal.patience = APPLY_TIME_MAX;
+        terminal
+    }
+
+    /// The option that shares one SSH connection among commands.
+    pub(super) fn control_path(&self) -> String {
+        format!("-oControlPath={}", self.directory.path().join("connection").display())
+    }
+
+    /// What is wrong for a customer or for the operator.
+    fn problem(&self) -> Option<String> {
+        let url = format!("http://{}:8080/", self.network.address(1));
+        let page =
+            ProgramOutput::run(self.network_command(2).args(["curl", "-fsS", "--noproxy", "*", "-m", "10", &url]));
+        if !page.out.starts_with("Welcome to the shop") {
+            return Some(format!("curl: {page:?}"));
+        }
+        let login = self.run_as("ops", &[], "sudo -n id -u");
+        (login.out != "0\n").then(|| format!("ssh: {login:?}"))
+    }
+
+    /// Whether the server works, now or after waiting this long.
+    pub(super) fn check(&self, patience: Duration) -> Result<(), String> {
+        let mut problem = None;
+        wait_within(patience, || {
+            problem = self.problem();
+            if problem.is_some() {
+                delay_for(Duration::from_millis(500));
+            }
+            problem.is_none()
+        });
+        problem.map_or(Ok(()), Err)
+    }
+
+    #[track_caller]
+    pub(super) fn assert_works(&self, when: &str) {
+        if let Err(problem) = self.check(START_TIME_MAX) {
+            panic!("the server does not work {when}: {problem}");
+        }
+    }
+}

@@ -132,6 +132,7 @@ const ROWS: &[Row] = &[
     ("idle-alone", process_costs::idle),
     ("undo", service::undo),
     ("requests", service::requests),
+    ("apply", service::applied_file),
     ("lost", lost_events::edits),
 ];
 

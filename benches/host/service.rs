@@ -1,4 +1,4 @@
-//! The costs of the service: the undo store beside an agent without it, a scrape, and a pause.
+//! The costs of the service: the undo store beside an agent without it, a scrape, a pause, and an apply.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -63,6 +63,33 @@ pub(crate) fn requests(bench: &BenchRun) -> Vec<Figure> {
             .beside_each("`mgmt status`", &status)
             .target(FigureTarget::RatioAtMost(2.0)),
     ]
+}
+
+/// The whole command, from copying the site to the end of its verification.
+pub(crate) fn applied_file(bench: &BenchRun) -> Vec<Figure> {
+    const FILES: usize = 30;
+    let start = |binary| {
+        let site = FileSite::new(bench, FILES, NO_LIMIT_LINE);
+        let directory = site.graph.parent().expect("it is in a directory");
+        let work = directory.join("work");
+        let settings = directory.join("etc/agent.yaml");
+        let graph = fs::read_to_string(&site.graph).expect("it was just written");
+        let edited = format!("{graph}  - {{path: '{}', source: edited}}\n", text_of(&directory.join("edited")));
+        [&work, &directory.join("etc/graph.d")].iter().try_for_each(fs::create_dir_all).expect("space");
+        fs::write(work.join("graph.yaml"), edited).and_then(|()| fs::write(&settings, "")).expect("space");
+        (BenchAgent::start_with(binary, &["agent", "--config"], &settings), work, site)
+    };
+    let agents: Vec<_> = bench.binaries.iter().map(start).collect();
+    let mut edits = 0;
+    let [applied, planned] = bench.two_cases(bench.size_for(40, 5), |at, case| {
+        let (agent, work, _) = &agents[at];
+        edits += 1;
+        fs::write(work.join("edited"), format!("{edits}\n")).expect("space");
+        let verb: &[&str] = if case == 0 { &["apply", "--agent", "--yes"] } else { &["plan"] };
+        time_command(agent.command(&[verb, &[text_of(work)]].concat()))
+    });
+    let what = format!("`apply --agent` that changes one of {} files", FILES + 1);
+    vec![Figure::new(what, FigureUnit::Millis, &applied).beside_each("`mgmt plan`", &planned)]
 }
 
 fn time_get(address: &str, path: &str) -> f64 {

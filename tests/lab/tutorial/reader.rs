@@ -35,6 +35,10 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(400);
 const ENVIRONMENT: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin USER=root LOGNAME=root \
     SHELL=/bin/bash LANG=C.UTF-8 TERM=dumb PAGER=cat";
 
+fn has_rollback_question(screen: &[u8]) -> bool {
+    screen.rsplit(|byte| *byte == b'\n').next().is_some_and(|line| line.starts_with(b"Roll back? "))
+}
+
 /// A host, and the state of the reader's shell there.
 struct ReaderHost {
     machine: SystemdHost,
@@ -155,7 +159,7 @@ impl PageReader {
         let mut screen = Vec::new();
         for byte in std::io::BufReader::new(process.take_stdout()).bytes() {
             screen.push(byte.unwrap());
-            if screen.ends_with(b"[y/N] ") {
+            if screen.ends_with(b"[y/N] ") || screen.ends_with(b" s) ") && has_rollback_question(&screen) {
                 keyboard.write_all(b"y\n").unwrap();
             }
         }

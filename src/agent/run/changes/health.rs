@@ -24,11 +24,12 @@ pub(super) struct AppliedHealth {
 }
 
 /// Why verification passes over a resource that is not OK.
-fn exemption(resource: &ResourceFacts, ignored: &BTreeSet<String>) -> Option<&'static str> {
+fn exemption(resource: &ResourceFacts, ignored: &BTreeSet<String>, is_dry_run: bool) -> Option<&'static str> {
     match resource.reason {
         _ if resource.lasting_state() == VertexState::Held => Some("needs confirmation"),
         _ if ignored.contains(&resource.name) && resource.is_failing() => Some("was already failing"),
         Some(Reason::Pause) => Some("paused"),
+        Some(Reason::Noop) if is_dry_run => Some("noop"),
         Some(Reason::Mount) if !resource.is_failing() => Some("waiting for a mount"),
         // It only waits, as it did before, so there is nothing to report.
         _ if ignored.contains(&resource.name) => Some(""),
@@ -52,7 +53,7 @@ pub(super) fn applied_health(
         facts.makers = index.inputs.makers_for(&vertex.id);
         let is_new = !facts.is_tried && changed.contains(&vertex.id);
         facts.role = if is_new { VerificationRole::New } else { VerificationRole::Known };
-        if let Some(cause) = exemption(&facts, ignored) {
+        if let Some(cause) = exemption(&facts, ignored, control.host.noop) {
             facts.role = VerificationRole::Ignored;
             let has_nothing_to_do =
                 facts.reason == Some(Reason::Pause) && !facts.has_kept_drift && !facts.has_kept_refresh;

@@ -107,7 +107,7 @@ pub const DEPLOY: ProseTopic = ProseTopic {
     paragraphs: &[
         "deploy: the site's canary, health check and rollback settings. They are read from the deployed graph file, \
          not from modules, and cannot contain expressions. `mgmt deploy` options take precedence, but --site must \
-         match `site`.",
+         match `site`. `mgmt apply --agent` uses `checks`, `undo` and `limit` too.",
     ],
     keys: &[
         key_doc("site", "", "The site name. Prevents deploying this directory to the wrong site."),

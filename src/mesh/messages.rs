@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_long_problem_keeps_its_remedy() {
-        let remedy = "To accept the current state: mgmt confirm 'exec[a]'";
+        let remedy = "To accept the current state: mgmt resume 'exec[a]' --accept";
         let short = abridged(&format!("failed ({}). {remedy}", "é\n".repeat(500)));
         assert!(short.starts_with("failed (é é") && short.ends_with(&format!("… {remedy}")), "{short}");
         assert_eq!(short.chars().count(), SHOWN_CHARS_MAX);

@@ -72,7 +72,8 @@
 - name: the code moves, but the unit does not follow
   edit: |-
     sed -i 's,path: /opt/shop.py,path: /opt/app.py,' graph.yaml
-  ends: rolled-back
+  ends: harmless
+  says: shop.service] uses it
 - name: the service is declared stopped
   edit: |-
     sed -i '/^  svc:/,/state/s/running/stopped/' graph.yaml

@@ -18,6 +18,7 @@ pub(crate) mod site_policy;
 pub(crate) mod steps;
 pub mod store;
 pub mod terms;
+pub mod version;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,11 +29,12 @@ use serde::{Deserialize, Serialize};
 use crate::change::machine::FailureDecision;
 use crate::prune::Operator;
 use crate::run_result::RunResult;
-use history::{ApplyHistory, ApplyOutcome};
+use history::ApplyHistory;
 pub use installed_site::have_same_contents;
 use open_apply::ApplyProgress;
 #[cfg(doc)]
 use terms::ApplyTerms;
+use version::ApplyOutcome;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -42,7 +44,7 @@ pub enum HandoverRequest {
     Follow(ResultWait),
     /// Yields [`HandoverReply::History`].
     History,
-    /// Answers "Roll back?", or rolls back an open change early. Yields [`HandoverReply::Accepted`].
+    /// Answers "Roll back?", or fails an open change early. Yields [`HandoverReply::Accepted`].
     Decide {
         serial: u64,
         decision: FailureDecision,

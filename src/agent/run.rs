@@ -3,7 +3,6 @@
 //! Its loop owns the run. Signals, edits of the graph file, convergence and the time limit are all handled there. This
 //! module must not know how a resource, the engine or the socket works.
 
-mod agent_conflicts;
 mod changes;
 mod control_handler;
 mod deploys;
@@ -11,7 +10,6 @@ mod engine_start;
 pub mod event_reporter;
 mod exchange;
 mod file_watches;
-mod first_load;
 mod loading;
 mod mesh_convergence;
 mod mesh_start;
@@ -73,7 +71,7 @@ use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
 use exchange::AgentExchange;
 use file_watches::wait_for_earlier_events;
-use loading::{GraphCause, LoadedGraph, at_source};
+use loading::{GraphCause, LoadedGraph, agent_conflicts, at_source, first_load};
 use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
 use signals::{ProcessSignals, SignalRequest};

@@ -1,7 +1,6 @@
 //! The commands of an operator who works on one host. They use its state directory, so they need no running agent.
 
 pub(super) mod accept;
-pub(super) mod confirm;
 pub(super) mod dialog;
 pub(super) mod edit;
 pub(super) mod local;

@@ -3,7 +3,7 @@
 use mgmt_agent::prune::{Operator, PruneOptions};
 use mgmt_base::diagnostic::Printable;
 use mgmt_host::system::accounts::Accounts;
-use mgmt_host::system::process_tree::SshSession;
+use mgmt_host::system::process::tree::SshSession;
 
 /// The account that has called sudo. Root is nobody in particular.
 pub fn local_operator() -> Operator {

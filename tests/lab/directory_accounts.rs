@@ -21,7 +21,7 @@ fn an_outage_creates_no_local_account_without_confirmation() {
     );
     host.expect_apply("user: [{name: staffers}]", 1, &["group staffers was in a directory service"]);
     host.expect_apply(accounts, 1, &["group staffers was in a directory service"]);
-    assert!(host.shell("mgmt resume --accept --yes").contains("nothing to accept"));
+    assert!(host.shell("mgmt resume --accept --yes").contains("nothing to confirm"));
 
     host.sh("install -D /srv/site/graph.yaml /etc/mgmt/graph.d/a.yaml; mgmt setup");
     assert!(host.sh("systemctl show -p After mgmt").contains("nss-user-lookup.target"));

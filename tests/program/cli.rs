@@ -525,7 +525,9 @@ fn apply_names_the_agent_that_would_undo_it() {
     let bench = bench(&[("one.yaml", GOOD), ("two.yaml", &GOOD.replace("content: x", "content: y"))]);
     let agent = bench.agent(["run", "--no-network", "one.yaml"]);
     agent.wait_for_log("converged after", 1);
-    let applied = bench.mgmt(["apply", "two.yaml"]);
+    bench.mgmt(["apply", "two.yaml"]).shows(1, &["manages file[a] differently", "one.yaml, instead"]);
+    bench.write("other.yaml", "resources: {file: [{path: other, content: x}]}");
+    let applied = bench.mgmt(["apply", "other.yaml"]);
     assert!(applied.out.contains("an agent (process ") && applied.out.contains("one.yaml"), "{applied:?}");
     assert_eq!(agent.stop(), 0);
 }
@@ -534,7 +536,7 @@ fn apply_names_the_agent_that_would_undo_it() {
 fn words_of_other_tools_lead_to_the_right_command() {
     let bench = bench(&[("g.yaml", GOOD), ("h.mcl", "file \"/tmp/x\" {\n\tcontent => \"x\",\n}\n")]);
     for (command, says) in [
-        ("rollback", "mgmt deploy rollback NUMBER"),
+        ("revert", "mgmt deploy rollback NUMBER"),
         ("start", "mgmt run FILE"),
         ("history", "mgmt events"),
         ("staus", "mgmt status"),

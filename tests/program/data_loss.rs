@@ -41,7 +41,7 @@ fn apply_warns_about_a_recreated_object_until_that_is_confirmed() {
         assert!(site.path("db").exists());
         assert_has(&site.ok("apply ."), &WARNING);
 
-        assert_has(&site.ends(1, "resume --accept --yes").err, &["nothing to accept"]);
+        assert_has(&site.ends(1, "resume --accept --yes").err, &["nothing to confirm"]);
         assert_has(&site.ok("resume flag[db] --accept --yes"), &["recreated empty", "accepted: flag[db]"]);
         assert_quiet(&site);
         site.shell("rm db");

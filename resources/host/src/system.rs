@@ -13,7 +13,6 @@ pub mod lines;
 pub mod packages;
 pub mod paths;
 pub mod process;
-pub mod process_tree;
 pub mod reaper;
 pub mod saved_state;
 pub mod selinux;

@@ -14,6 +14,7 @@
 //! - No repairs run while files are being restored.
 
 mod actions;
+mod open_change;
 mod watch;
 
 use std::time::Duration;
@@ -21,35 +22,13 @@ use std::time::Duration;
 use mgmt_consensus::mutant::{self, Mutant};
 use serde::{Deserialize, Serialize};
 
-use super::notes::VerificationNotes;
-use super::verification::VerificationPolicy;
-
+use actions::keep;
 pub use actions::{ChangeAction, ChangeEvent, FailureDecision, HostStep, Transition, VerificationSample};
+pub use open_change::{ChangeStage, OpenChange};
 use watch::VerificationWatch;
 
 /// Verification fails if the agent starts more often than this during it.
 const STARTS_MAX: u32 = 3;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ChangeStage {
-    Applying,
-    /// All resources have been OK once.
-    Soaking,
-    /// Verification failed, and nobody has decided yet whether to roll back.
-    Failed,
-    RollingBack,
-}
-
-/// What the machine reads of a front end's saved state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenChange {
-    pub stage: ChangeStage,
-    pub policy: VerificationPolicy,
-    /// How often the agent has started during the change.
-    pub starts: u32,
-    pub notes: VerificationNotes,
-}
 
 /// What a change needs so that it can be rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,11 +101,6 @@ impl ChangeMachine {
             (ChangeStage::RollingBack, _) => roll_back(),
         }
     }
-}
-
-/// Ends a change that stays.
-fn keep(transition: Transition) -> Vec<ChangeAction> {
-    vec![HostStep::CloseRestorePoint.into(), transition.into(), HostStep::DisarmRescue.into()]
 }
 
 fn roll_back() -> Vec<ChangeAction> {

@@ -1,10 +1,12 @@
-//! Finds changed configuration files that verification cannot test, because their service was not reloaded. Pure.
+//! Finds changed configuration files that verification cannot test, because their service was not reloaded.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use mgmt_engine::Id;
+use mgmt_host::Machine;
 use mgmt_host::system::accounts::sshd_config::{DROP_IN_DIRECTORY, MAIN_FILE};
+use mgmt_host::system::systemd::UNIT_DIRECTORY;
 use mgmt_mesh::messages::printable;
 use mgmt_resources::traits::Subject;
 
@@ -20,26 +22,59 @@ fn is_sshd_config(path: &Path, members: Option<MemberUse>) -> bool {
     }
 }
 
-/// A sentence for each declared service whose files in `/etc/NAME` changed, although nothing refreshed the service.
-pub fn unloaded_files(changed: &BTreeSet<Id>, index: &HostIndex) -> Vec<String> {
+/// A changed file that a running service reads only at its next reload or restart.
+#[derive(Debug, PartialEq, Eq)]
+pub struct UnloadedFile {
+    pub file: String,
+    /// The resource of that service, or `sshd` if the graph has none.
+    pub reader: String,
+}
+
+/// Whether a service reads a file when it starts. `unit` is the text of its unit file, if that is an administrator's.
+fn is_read_at_start(path: &Path, service: &str, unit: &str) -> bool {
+    let etc = Path::new("/etc");
+    // A web server reads its password files for each request.
+    let is_password_file = path.file_name().is_some_and(|name| name.to_string_lossy().contains("passw"));
+    let is_in_own_directory = path.parent().is_some_and(|parent| parent.starts_with(etc.join(service)));
+    let is_own_file = path.with_extension("") == etc.join(service) || path == etc.join("default").join(service);
+    let unit_file = Path::new(UNIT_DIRECTORY).join(format!("{service}.service"));
+    let is_unit_file = path == unit_file || path.starts_with(unit_file.with_extension("service.d"));
+    let lines = unit.lines().filter(|line| line.starts_with("ExecStart=") || line.starts_with("EnvironmentFile="));
+    let mut words = lines.flat_map(|line| line.split(['=', ' ', '"', '\'']));
+    (is_in_own_directory && !is_password_file)
+        || is_own_file
+        || is_unit_file
+        || words.any(|word| Path::new(word.trim_start_matches('-')) == path)
+}
+
+/// One file for each declared service that reads a changed file, although nothing refreshes the service. Blocks.
+pub fn unloaded_files(changed: &BTreeSet<Id>, index: &HostIndex, machine: &Machine) -> Vec<UnloadedFile> {
     let files = changed.iter().filter_map(|id| index.get(id));
     let files: Vec<_> = files.filter(|it| it.traits.writes_contents() && it.notifies.is_empty()).collect();
-    let mut sentences = Vec::new();
-    let mut has_reloaded_sshd = false;
+    let mut unloaded = Vec::new();
+    let mut sshd = None;
     for service in index.resources.iter().filter(|it| it.traits.subject == Subject::Unit).map(|it| &it.id.0) {
         let name = service.name.trim_end_matches(".service");
-        if matches!(name, "ssh" | "sshd") {
-            has_reloaded_sshd |= changed.contains(service);
-        } else if !changed.contains(service) {
-            let directory = Path::new("/etc").join(name);
-            let is_its_own = |path: &std::path::PathBuf| path.starts_with(&directory) && *path != directory;
-            let file = files.iter().find(|file| file.paths.iter().any(is_its_own));
-            sentences.extend(file.map(|file| format!("{} changed, but does not notify {service}", file.id.0)));
+        if matches!(name, "ssh" | "sshd" | "ssh.socket") {
+            sshd = sshd.filter(|other| changed.contains(*other)).or(Some(service));
+        } else if !changed.contains(service) && !files.is_empty() && is_running(name, machine) {
+            let unit = std::fs::read_to_string(machine.path(UNIT_DIRECTORY).join(format!("{name}.service")));
+            let unit = unit.unwrap_or_default();
+            let file = files.iter().find(|file| file.paths.iter().any(|path| is_read_at_start(path, name, &unit)));
+            let file = file.filter(|_| !unit.contains("Type=oneshot"));
+            unloaded.extend(file.map(|file| UnloadedFile { file: file.id.0.to_string(), reader: service.to_string() }));
         }
     }
-    let sshd_file = unloaded_sshd_config(&Vec::from_iter(changed), index).filter(|_| !has_reloaded_sshd);
-    sentences.extend(sshd_file.map(|file| format!("{file} changed, but sshd reads it only at its next reload")));
-    sentences
+    let file =
+        unloaded_sshd_config(&Vec::from_iter(changed), index).filter(|_| sshd.is_none_or(|id| !changed.contains(id)));
+    let reader = sshd.map_or_else(|| "sshd".to_owned(), Id::to_string);
+    unloaded.extend(file.map(|file| UnloadedFile { file, reader }));
+    unloaded
+}
+
+/// systemd keeps this link while a service is active.
+fn is_running(service: &str, machine: &Machine) -> bool {
+    machine.path("/run/systemd/units").join(format!("invocation:{service}.service")).is_symlink()
 }
 
 /// The first of the changed resources that writes sshd's configuration, and notifies nothing.
@@ -52,6 +87,28 @@ pub fn unloaded_sshd_config(changed: &[&Id], index: &HostIndex) -> Option<String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_reads_its_own_files_and_those_that_its_unit_names() {
+        let unit =
+            "ExecStart=/usr/bin/python3 /opt/app.py --config=/srv/a.ini\nEnvironmentFile=-/srv/env\nExecStop=/opt/stop";
+        for (path, expected) in [
+            ("/etc/shop/conf.d/a.conf", true),
+            ("/etc/shop.json", true),
+            ("/etc/default/shop", true),
+            ("/etc/systemd/system/shop.service", true),
+            ("/etc/systemd/system/shop.service.d/limits.conf", true),
+            ("/opt/app.py", true),
+            ("/srv/a.ini", true),
+            ("/srv/env", true),
+            ("/etc/shop/.htpasswd", false),
+            ("/etc/shopping/a.conf", false),
+            ("/opt/stop", false),
+            ("/opt", false),
+        ] {
+            assert_eq!(is_read_at_start(Path::new(path), "shop", unit), expected, "{path}");
+        }
+    }
 
     #[test]
     fn only_the_files_that_sshd_reads_count() {

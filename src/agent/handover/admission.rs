@@ -7,16 +7,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::shell::quoted_if_needed;
 
 use super::SiteOffer;
-
-/// Where the `graph` setting comes from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum SettingOrigin {
-    Default,
-    /// A place that the agent's own drop-in overrides or is.
-    Overridable(String),
-    /// A later drop-in, or the command line.
-    Final(String),
-}
+use super::site_directory::SettingOrigin;
 
 /// What the agent runs now.
 #[derive(Debug, Clone)]

@@ -17,12 +17,13 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 
 use super::SiteOffer;
-use super::history::{ApplyHistory, ApplyOutcome, SiteVersion, VersionResult};
+use super::history::ApplyHistory;
 use super::installed_site::{InstalledSite, has_changed_since};
 use super::open_apply::OpenApply;
 use super::site_directory::SiteDirectory;
 use super::store::{ApplyStore, LeftSite, RESTORE_POINT, forget_missing_sites};
 use super::terms::ApplyTerms;
+use super::version::{ApplyOutcome, SiteVersion, VersionResult};
 use crate::change::machine::{ChangeMachine, ChangeStage, FailureDecision, HostStep, restart_failure};
 use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::run_result::RunResult;
@@ -58,6 +59,8 @@ pub(crate) struct FinalReport {
 pub(crate) struct ApplyFindings {
     /// A failure that is no reason to roll back.
     pub(crate) reason: Option<String>,
+    /// The health check that failed in the latest round.
+    pub(crate) failed_check: Option<String>,
     pub(crate) unverified: Vec<String>,
     pub(crate) not_undone: Vec<String>,
 }
@@ -248,7 +251,8 @@ impl LocalApplies {
     /// Ends the open apply.
     pub(crate) fn close(&self, mut result: VersionResult, findings: ApplyFindings) -> Option<ApplyOutcome> {
         let mut history = self.history.lock().clone();
-        let open = history.open.take()?;
+        let mut open = history.open.take()?;
+        open.version.failed_check = findings.failed_check.filter(|_| result == VersionResult::Failed);
         if result == VersionResult::RolledBack && open.version.directory.is_at(&open.site.path) {
             result = VersionResult::Failed;
         }
@@ -257,6 +261,7 @@ impl LocalApplies {
             serial: history.serial,
             version: open.version.number,
             result,
+            is_manual_rollback: open.is_manual_rollback,
             reason: open.reason.clone().or(findings.reason),
             active_version: history.active,
             unverified: findings.unverified,
@@ -295,7 +300,8 @@ impl LocalApplies {
     pub(crate) fn source_of(&self, graph_files: impl FnOnce() -> BTreeSet<PathBuf>) -> Option<(PathBuf, PathBuf)> {
         let (version, site) = self.installed()?;
         let site = normalize_path(site);
-        let is_edited = |file: &PathBuf| file.starts_with(&site) && has_changed_since(file, version.time_ms);
+        let is_edited =
+            |file: &PathBuf| file.starts_with(&site) && !file.is_dir() && has_changed_since(file, version.time_ms);
         let source = version.source.directory.clone()?;
         (!version.is_edited && !graph_files().iter().any(is_edited)).then_some((site, source))
     }
@@ -309,6 +315,20 @@ impl LocalApplies {
             tracing::warn!("cannot look for edits in {}: {error}", path.display());
             Vec::new()
         })
+    }
+
+    pub(crate) fn rollback_note(&self) -> Option<String> {
+        self.history.lock().rollback_note()
+    }
+
+    /// The warning of a host whose `graph` is a version that failed a health check. Blocks.
+    pub(crate) fn failed_check_warning(&self, graph: &Path) -> Option<String> {
+        let (version, _) = self.installed().filter(|(_, site)| graph.starts_with(site))?;
+        Some(format!(
+            "version {} of the site failed the health check `{}`. Fix the cause and run `mgmt apply --agent` again, or \
+             run `mgmt rollback`",
+            version.number, version.failed_check?
+        ))
     }
 
     /// The part of `mgmt status`. `None` unless `graph` is within a site that `apply --agent` installed. Blocks.

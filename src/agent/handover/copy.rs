@@ -13,12 +13,10 @@ use mgmt_host::system::paths::normalize_path;
 use mgmt_site::assemble::expand::NamedFiles;
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, prune_name, syntax_problem};
 
+use super::site_directory::PRIVATE_MODE;
 use super::{CopyDestination, SiteOffer};
 use crate::deploy::files::folder::VERSION_CONTROL_NAMES;
 use crate::prune::Operator;
-
-/// The mode of the top directory of a copy. It closes everything below to other users, whatever its own mode.
-pub(super) const PRIVATE_MODE: u32 = 0o700;
 
 /// The part of an author's files that is copied. All paths are real ones.
 #[derive(Debug)]

@@ -2,109 +2,17 @@
 //!
 //! These numbers are local to the host, and have nothing to do with those of deploys.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use mgmt_base::control::status::SiteStatus;
-use mgmt_base::time::rfc3339_of_ms;
 use serde::{Deserialize, Serialize};
 
-use super::installed_site::DirectoryId;
 use super::open_apply::OpenApply;
-use super::terms::SiteSource;
-use crate::content_hash::ContentHash;
+use super::version::{ApplyOutcome, SiteVersion, VersionResult};
 
 /// How many earlier sites stay on the disk.
 const KEPT_SITES_MAX: usize = 3;
 /// How many versions are listed.
 const VERSIONS_MAX: usize = 20;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum VersionResult {
-    Verified,
-    /// Nothing failed because of the version, but some or all of it could not be verified.
-    Unverified,
-    /// It failed verification, and stayed.
-    Failed,
-    RolledBack,
-}
-
-impl VersionResult {
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Verified => "verified",
-            Self::Unverified => "unverified",
-            Self::Failed => "failed",
-            Self::RolledBack => "rolled-back",
-        }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteVersion {
-    pub number: u64,
-    pub source: SiteSource,
-    /// The path of the graph within the site.
-    pub graph: PathBuf,
-    /// Who applied it last. `None` for a site that was already there.
-    pub by: Option<String>,
-    /// When it was last applied, in milliseconds since 1970.
-    pub time_ms: u64,
-    pub result: VersionResult,
-    /// Whether somebody edited the agent's copy, so that it differs from its source.
-    pub is_edited: bool,
-    /// Where its site is while another version is active.
-    pub kept_at: Option<PathBuf>,
-    pub(crate) hash: Option<ContentHash>,
-    pub(crate) directory: DirectoryId,
-}
-
-impl SiteVersion {
-    pub fn status(&self) -> SiteStatus {
-        SiteStatus {
-            version: self.number,
-            source: self.source.directory.as_ref().map(|path| path.to_string_lossy().into_owned()),
-            commit: self.source.commit.clone(),
-            dirty: self.source.is_dirty,
-            edited: self.is_edited,
-            by: self.by.clone(),
-            time: rfc3339_of_ms(self.time_ms),
-            result: self.result.word().to_owned(),
-        }
-    }
-}
-
-/// What became of the operator's login.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum LoginOutcome {
-    Unaffected,
-    Tested,
-    Untested,
-    Lost,
-    LockoutAccepted,
-}
-
-/// How an apply ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApplyOutcome {
-    /// See [`ApplyHistory::serial`].
-    pub serial: u64,
-    pub version: u64,
-    pub result: VersionResult,
-    /// Why the apply failed.
-    pub reason: Option<String>,
-    /// The version that runs afterwards. `None` after the rollback of the first one.
-    pub active_version: Option<u64>,
-    /// What verification could not judge, each with its cause.
-    pub unverified: Vec<String>,
-    pub login: LoginOutcome,
-    /// The resources whose changes the rollback left in place.
-    pub not_undone: Vec<String>,
-    pub remarks: Vec<String>,
-    /// Where the replaced site is now, if it may hold work that exists nowhere else.
-    pub kept: Option<PathBuf>,
-}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyHistory {
@@ -135,6 +43,13 @@ impl ApplyHistory {
         self.versions.last().map_or(1, |version| version.number + 1)
     }
 
+    /// Says so if the latest apply was rolled back, because its command may have lost the connection by then.
+    pub fn rollback_note(&self) -> Option<String> {
+        let last = self.last.as_ref().filter(|last| last.result == VersionResult::RolledBack && self.open.is_none())?;
+        let reason = last.reason.as_deref().unwrap_or_default();
+        Some(format!("the latest apply, of version {}, was rolled back: {reason}", last.version))
+    }
+
     /// The default of `mgmt rollback`: the newest older version that did not fail, and whose site is kept.
     pub fn rollback_target(&self) -> Option<&SiteVersion> {
         let active = self.active.unwrap_or(u64::MAX);
@@ -148,6 +63,7 @@ impl ApplyHistory {
         let Some(known) = self.version_mut(version.number) else { return self.versions.push(version) };
         if version.result == VersionResult::Unverified && known.result != VersionResult::RolledBack {
             version.result = known.result;
+            version.failed_check = known.failed_check.take();
         }
         *known = version;
     }
@@ -179,6 +95,8 @@ impl ApplyHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::handover::installed_site::DirectoryId;
+    use crate::handover::terms::SiteSource;
     use VersionResult::{Failed, RolledBack, Unverified, Verified};
 
     const SHELF: &str = "/etc/mgmt/.sites";
@@ -191,6 +109,7 @@ mod tests {
             by: None,
             time_ms: number,
             result,
+            failed_check: None,
             is_edited: false,
             kept_at: None,
             hash: None,

@@ -70,10 +70,10 @@ fn path_hash(path: &Path) -> ContentHash {
     ContentHash::of(path.as_os_str().as_encoded_bytes())
 }
 
-/// Whether a path was created or changed after a moment, in milliseconds since 1970.
+/// Whether a path exists, and was created or changed after a moment, in milliseconds since 1970.
 pub(crate) fn has_changed_since(path: &Path, moment_ms: u64) -> bool {
     let changed_ms = |entry: std::fs::Metadata| (entry.ctime() * 1000 + entry.ctime_nsec() / 1_000_000).unsigned_abs();
-    path.symlink_metadata().map_or(true, |entry| changed_ms(entry) > moment_ms)
+    path.symlink_metadata().is_ok_and(|entry| changed_ms(entry) > moment_ms)
 }
 
 /// The chosen entries below `top`, by relative path. Follows no symlink.

@@ -9,11 +9,11 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::rough_duration;
 use serde::{Deserialize, Serialize};
 
-use super::history::{LoginOutcome, SiteVersion};
 use super::installed_site::DirectoryId;
 use super::site_directory::SiteDirectory;
 use super::site_policy::SitePolicy;
 use super::terms::{ApplyTerms, LoginTerms, OnFailure};
+use super::version::{LoginOutcome, SiteVersion};
 use crate::change::login_groups::LoginGroups;
 use crate::change::machine::ChangeStage;
 use crate::change::notes::{LoginState, LoginVerdict};

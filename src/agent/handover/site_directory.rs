@@ -13,8 +13,6 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::admission::SettingOrigin;
-use super::copy::PRIVATE_MODE;
 use super::installed_site::InstalledSite;
 use crate::service::settings::SettingsSource;
 
@@ -22,6 +20,18 @@ use crate::service::settings::SettingsSource;
 const SCRATCH_PREFIX: &str = ".site-new-";
 const SHELF: &str = ".sites";
 const SETTING_FILE: &str = "site.yaml";
+/// The mode of the top directory of a copy. It closes everything below to other users, whatever its own mode.
+pub(super) const PRIVATE_MODE: u32 = 0o700;
+
+/// Where the `graph` setting comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum SettingOrigin {
+    Default,
+    /// A place that the agent's own drop-in overrides or is.
+    Overridable(String),
+    /// A later drop-in, or the command line.
+    Final(String),
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SiteDirectory {

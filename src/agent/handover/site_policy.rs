@@ -1,13 +1,14 @@
 //! The part of a site's `deploy` key that also holds for `mgmt apply --agent`: health checks, undo commands and the time
 //! limit.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_site::deploy_settings::DeploySettings;
 use mgmt_site::document;
 use mgmt_site::host_choice::{HostLabels, HostSelector};
+use mgmt_site::site_files::{is_graph_member, list_directory};
 use serde::{Deserialize, Serialize};
 
 /// Without `deploy.limit`, a change that can be rolled back fails if it is still being applied after this time.
@@ -33,7 +34,11 @@ pub(crate) struct SitePolicy {
 impl SitePolicy {
     /// Blocks. Loading the graph reports what else is wrong with the file.
     pub(crate) fn read(graph: &Path, host: &str, labels: &HostLabels) -> Result<Self, Failure> {
-        let settings = read_settings(graph).unwrap_or_default();
+        let settings = graph_files(graph)?.iter().filter_map(|file| read_settings(file)).collect::<Vec<_>>();
+        if settings.len() > 1 {
+            return Err(Failure::new(Exit::Graph, "several files of the graph have the key `deploy`: keep one"));
+        }
+        let settings = settings.into_iter().next().unwrap_or_default();
         let mut checks = Vec::new();
         for check in settings.checks.into_iter().flatten() {
             let hosts = check.hosts.as_deref().unwrap_or("*").parse::<HostSelector>();
@@ -48,6 +53,15 @@ impl SitePolicy {
     pub(crate) fn has_check(&self, command: &str) -> bool {
         self.checks.iter().any(|check| check.command == command)
     }
+}
+
+/// Any one file of a drop-in directory may have the key.
+fn graph_files(graph: &Path) -> Result<Vec<PathBuf>, Failure> {
+    if !graph.is_dir() {
+        return Ok(vec![graph.to_owned()]);
+    }
+    let files = list_directory(graph).map_err(|error| Failure::path("read", graph, &error))?;
+    Ok(files.into_iter().filter(|file| is_graph_member(file)).collect())
 }
 
 fn read_settings(graph: &Path) -> Option<DeploySettings> {

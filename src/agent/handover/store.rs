@@ -14,11 +14,12 @@ use mgmt_base::failure::Failure;
 use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in};
 
-use super::history::{ApplyHistory, VersionResult};
+use super::history::ApplyHistory;
 use super::open_apply::OpenApply;
 use super::site_directory::is_own_copy;
+use super::version::VersionResult;
 use crate::change::directory::{ChangeDirectory, Rollback};
-use crate::change::rescue::{AGENT_FAILURE, RescuedChange};
+use crate::change::rescue::RescuedChange;
 use crate::service::pauses::{HostPause, PauseFile};
 
 pub(crate) const RESTORE_POINT: &str = "apply-before";
@@ -197,7 +198,7 @@ impl RescuedChange for ApplyStore {
     async fn rescue(&self, pauses: &[HostPause]) -> Result<(), Failure> {
         let mut history = self.load()?;
         let Some(mut open) = history.open.take() else { return Ok(()) };
-        open.start_rollback(Some(AGENT_FAILURE.to_owned()));
+        open.start_rollback(Some("the agent was not running".to_owned()));
         history.open = Some(open.clone());
         self.save(&history)?;
         open.remarks.extend(self.restore(&open, pauses).await);

@@ -20,6 +20,7 @@ use mgmt_resources::traits::Subject;
 use super::decide::{HostChange, Remnant, Verdict};
 use super::described::{PruneInput, PruneOptions};
 use super::host_view::LocalView;
+pub use findings::AccessReview;
 use findings::{AccessComparison, AccessState};
 
 /// Besides the files of sshd and sudo, what decides whether a login works. The firewall kinds write below these too.
@@ -54,16 +55,6 @@ const FIREWALL_UNITS: [&str; 4] =
     ["firewalld.service", "netfilter-persistent.service", "nftables.service", "ufw.service"];
 const SSH_PACKAGE: &str = "openssh-server";
 const SUDO_PACKAGE: &str = "sudo";
-
-/// What a plan means for access to the host.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct AccessReview {
-    /// Whether the plan changes sshd, PAM, sudo, a firewall or the operator's account.
-    pub needs_login_test: bool,
-    /// A lockout of the operator or the last administrator that no login test could prevent. `warnings` has it too.
-    pub lockout: Option<String>,
-    pub warnings: Vec<String>,
-}
 
 /// What a graph and its removals declare about access. Comparing that with the host waits for the plan's results.
 #[derive(Debug, Default)]
@@ -163,9 +154,28 @@ impl AccessChanges {
             after: self.predict(&view, &accounts),
             ends_sshd: removes(SSH_PACKAGE) || self.turns_sshd_off(&changing, &view),
             ends_sudo: removes(SUDO_PACKAGE),
+            missing_shell: self.missing_shell(&accounts, &others, host),
             reloads_sshd: objects.iter().any(|it| matches!(&it.evidence, Evidence::Unit(unit) if is_ssh_unit(unit))),
         };
         AccessReview { needs_login_test, ..comparison.review() }
+    }
+
+    /// `accounts` and `others` are the resources that the plan changes. Any of the latter, except for a file elsewhere or
+    /// a unit, may install the shell.
+    fn missing_shell(
+        &self,
+        accounts: &[&ResourceRelations],
+        others: &[&ResourceRelations],
+        host: &HostServices,
+    ) -> Option<String> {
+        let mut logins = accounts.iter().filter_map(|it| it.login.as_deref());
+        let shell = logins.find(|login| Some(&login.user) == self.operator.as_ref())?.shell.as_ref()?;
+        let may_install = |it: &&ResourceRelations| match it.traits.subject {
+            Subject::File => it.written_paths().any(|path| shell.starts_with(path)),
+            subject => !matches!(subject, Subject::FilePart | Subject::Unit),
+        };
+        let is_missing = shell.is_absolute() && !host.machine.path(shell).exists();
+        (is_missing && !others.iter().any(may_install)).then(|| shell.display().to_string())
     }
 
     fn keys_directory(&self, host: &HostServices) -> Option<PathBuf> {

@@ -366,8 +366,13 @@ impl Ledger {
 
     /// Returns the agent's graph to its state in `before`. New entries stay only if mgmt created their objects, so that
     /// those are pruned. Whatever the failed version only adopted, such as a pre-existing SSH key, is forgotten.
-    pub(super) fn roll_back_to(&mut self, mut before: Self) {
-        let service_of = |ledger: &Self| ledger.graphs.iter().find(|(_, it)| it.is_service).map(|(number, _)| *number);
+    ///
+    /// An agent that `mgmt run` started is no service. Its graph is the one in `deploy_directory`.
+    pub(super) fn roll_back_to(&mut self, mut before: Self, deploy_directory: &Path) {
+        let service_of = |ledger: &Self| {
+            let graphs = ledger.graphs.iter().filter(|(_, it)| it.is_service || it.path.starts_with(deploy_directory));
+            graphs.max_by_key(|(_, it)| it.is_service).map(|(number, _)| *number)
+        };
         let Some(own) = service_of(self) else { return };
         let former = service_of(&before);
         if let Some(record) = former.and_then(|number| before.graphs.remove(&number)) {

@@ -13,6 +13,7 @@ use mgmt_base::failure::Failure;
 use mgmt_base::host_name;
 use mgmt_host::system::files::state::{Damage, StateError, StateFile};
 use mgmt_host::system::files::{Durability, if_present, replace_file};
+use mgmt_host::system::paths::{RealPaths, normalize_path};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::ledger::{GraphNumber, GraphRecord, Ledger};
@@ -122,7 +123,9 @@ impl LedgerFile {
     /// See [`Ledger::roll_back_to`]. A restore point of 0.3.0 has no copy, and the ledger then undoes the version itself.
     pub(crate) fn restore_copy(&self, restore_point: &Path) -> Result<(), Failure> {
         let Some(before) = Self::in_directory(restore_point).file().load()? else { return Ok(()) };
-        self.change(|ledger| ledger.roll_back_to(before.ledger))
+        let deploy_directory =
+            RealPaths::default().of_target(&normalize_path(restore_point.parent().unwrap_or(restore_point)));
+        self.change(|ledger| ledger.roll_back_to(before.ledger, &deploy_directory))
     }
 
     /// Lets `apply` prune under the name that the service has had.

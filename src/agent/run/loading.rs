@@ -1,5 +1,8 @@
 //! Loads a graph from its source.
 
+pub(super) mod agent_conflicts;
+pub(super) mod first_load;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_host::system::files::Durability;
 use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_resources::traits::KindTraits;
+use mgmt_resources::traits::{KindTraits, Subject};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +106,13 @@ impl IndexedResource {
             traits: relations.traits,
             only_polled: relations.only_polled,
         }
+    }
+
+    /// Equal for two resources of a kind that manage the same subject. Several resources may edit different parts of one
+    /// file, so those have none.
+    pub(crate) fn subject_key(&self) -> Option<String> {
+        let subject = self.subject().filter(|_| self.traits.subject != Subject::FilePart)?;
+        Some(format!("{} {subject}", self.id.0.kind.as_str()))
     }
 
     /// The thing or path by which it is recognised under another name.

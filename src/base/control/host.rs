@@ -49,15 +49,11 @@ pub enum HostControlRequest {
 pub struct EnforcedGraph {
     /// The agent's own graph. `None` if it runs deployed versions.
     pub graph: Option<std::path::PathBuf>,
-    /// The resources that are OK, and neither paused nor in noop mode. Each has what [`Self::key`] gives for its subject.
+    /// False for an agent that `mgmt run` started, which accepts no site.
+    pub is_service: bool,
+    /// The resources that are OK, and neither paused nor in noop mode. Each has a key for the path, unit, package or
+    /// account that it manages.
     pub resources: Vec<(String, Option<String>)>,
-}
-
-impl EnforcedGraph {
-    /// Identifies a path, unit, package or account, whatever the name of its resource.
-    pub fn key(kind: &str, subject: &str) -> String {
-        format!("{kind} {subject}")
-    }
 }
 
 /// The work that the end of its pause brings for a resource.

@@ -132,9 +132,12 @@ pub(in crate::cli) fn make(
     earlier.has_restore_point = matches!(applier, Applier::Deploy);
     let mut input = PlanInput { guards: !args.no_guards, earlier, ..PlanInput::default() };
     let mut corrected = BTreeSet::new();
-    if !pauses.is_empty() {
+    let make_index = |exchange| {
         let details = assembled.relations.iter().cloned().zip(std::iter::repeat(String::new()));
-        let index = HostIndex::new(&whole, details, &assembled.exchange);
+        HostIndex::new(&whole, details, exchange)
+    };
+    if !pauses.is_empty() {
+        let index = make_index(&assembled.exchange);
         if let Some(running) = &running {
             corrected = running.corrected(&pauses, &index, &whole, &assembled.relations);
         }
@@ -144,7 +147,7 @@ pub(in crate::cli) fn make(
         input.paused = paused_vertices(&pauses, &index);
     }
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
-    input.waiting = assembled.exchange.waiting;
+    input.waiting.clone_from(&assembled.exchange.waiting);
     input.waiting.retain(|id, _| assembled.part.as_ref().is_none_or(|part| part.contains(id)));
     let mut plan = runtime.block_on(async {
         let plan = plan_graph(&graph, &input).await;
@@ -154,6 +157,9 @@ pub(in crate::cli) fn make(
     let changing = plan.changing(&graph);
     let access = access_changes.review(&changing, &whole, &assembled.relations, &host);
     let effects = PlannedEffects::of(&changing, &whole, &assembled.relations);
+    if args.replacement.is_some() && !changing.is_empty() {
+        plan.warnings.extend(effects::unloaded_warnings(&changing, &make_index(&assembled.exchange), &host));
+    }
     plan.warnings.extend(access.warnings.iter().cloned());
     let part = assembled.part.map(|part| part.summary);
     Ok(Some(GraphPlan { graph, plan, part, remnants, access, effects, corrected, age }))

@@ -18,8 +18,8 @@ use mgmt_fleet::prune_dialog::{self, PruneAnswers, PrunedHosts};
 
 use crate::cli::args::{PruneArgs, PruneChoice};
 use crate::cli::console::StandardStreams;
+use crate::cli::graph::apply::agent::session;
 use crate::cli::graph::source;
-use crate::cli::operate::confirm::open_apply;
 use crate::cli::operate::local::OperatedHost;
 use crate::cli::print::versioned;
 
@@ -59,7 +59,9 @@ pub(in crate::cli) fn answer(
         return request.enter(&file, None, &services).map(PruneAnswer::listing);
     }
     // A rollback would restore the ledger.
-    if let Some(failure) = open_apply(host)?.and_then(|(open, _)| open.lock_failure(&BootMoment::now())) {
+    if let Some(failure) =
+        session::history_if_running(&host.args)?.open.and_then(|open| open.lock_failure(&BootMoment::now()))
+    {
         return Err(failure);
     }
     // An `apply` could describe the same things again meanwhile.

@@ -5,9 +5,11 @@ use std::io::Write as _;
 use mgmt_agent::change::machine::FailureDecision;
 use mgmt_agent::handover::HandoverRequest;
 use mgmt_agent::handover::copy::SiteOrigin;
-use mgmt_agent::handover::history::{ApplyHistory, SiteVersion, VersionResult};
+use mgmt_agent::handover::history::ApplyHistory;
 use mgmt_agent::handover::open_apply::OpenApply;
+use mgmt_agent::handover::version::{ApplyOutcome, SiteVersion, VersionResult};
 use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::service::pauses::BootMoment;
 use mgmt_base::control::status::SiteStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
@@ -15,7 +17,8 @@ use mgmt_fleet::caller::operator_name;
 use serde::Serialize;
 
 use super::apply::agent::outcome::{self, VerificationRecord, origin_text};
-use super::apply::agent::{Handover, session};
+use super::apply::agent::request::Handover;
+use super::apply::agent::session;
 use crate::cli::args::RollbackArgs;
 use crate::cli::operate::dialog::{confirm, print_line};
 use crate::cli::print::{ResultStyle, table, versioned};
@@ -44,24 +47,26 @@ struct OpenChangeRecord<'a> {
 }
 
 pub(in crate::cli) fn run(args: &RollbackArgs, progress: ProgressLine, style: ResultStyle) -> Result<Exit, Failure> {
-    let history = session::history(&args.host_dir)?.ok_or_else(|| {
-        Failure::new(Exit::Unavailable, "the agent runs an older mgmt release, which keeps no earlier sites")
-    })?;
+    let history = || {
+        let problem = "the agent runs an older mgmt release, which keeps no earlier sites";
+        session::history(&args.host_dir)?.ok_or_else(|| Failure::new(Exit::Unavailable, problem))
+    };
+    let mut known = history()?;
     if args.list {
-        return list(&history, args).map(|()| Exit::Done);
+        return list(&known, args).map(|()| Exit::Done);
     }
-    match &history.open {
-        Some(open) if open.terms.can_roll_back() && args.number.is_none() => {
-            return roll_back_open_change(open, history.serial, args, style);
+    if let Some(open) = &known.open {
+        if args.number.is_some() {
+            open.lock_failure(&BootMoment::now()).map_or(Ok(()), Err)?;
         }
-        Some(open) if !open.terms.can_roll_back() => {
-            let message = format!("version {} is still being applied or verified", open.version.number);
-            let remedy = "Try again when `mgmt status` shows its result, or apply another site";
-            return Err(Failure::new(Exit::TryAgain, message).with_hint(remedy));
+        let outcome = fail_open_change(open, known.serial, args)?;
+        if open.terms.can_roll_back() {
+            return print_outcome(&outcome, args, style);
         }
-        _ => {}
+        // It had no restore point, so the earlier site is applied like any other.
+        known = history()?;
     }
-    let version = target(&history, args.number)?;
+    let version = target(&known, args.number)?;
     let site = version.kept_at.as_ref().expect("a target is kept");
     let handover = Handover {
         origin: SiteOrigin::find(&site.join(&version.graph), Some(site))?,
@@ -102,24 +107,22 @@ fn target(history: &ApplyHistory, number: Option<u64>) -> Result<&SiteVersion, F
     Err(Failure::new(Exit::Failed, problem).with_hint(remedy))
 }
 
-/// Saves the operator the wait for a login that will not work.
-fn roll_back_open_change(
-    open: &OpenApply,
-    serial: u64,
-    args: &RollbackArgs,
-    style: ResultStyle,
-) -> Result<Exit, Failure> {
+/// Saves the operator the wait for a login that will not work, or for a resource that hangs.
+fn fail_open_change(open: &OpenApply, serial: u64, args: &RollbackArgs) -> Result<ApplyOutcome, Failure> {
     let question =
         format!("Version {}, applied by {}, is not verified yet. Roll it back now?", open.version.number, open.by);
     confirm(&question, args.yes)?;
     let decision = HandoverRequest::Decide { serial, decision: FailureDecision::RollBack, by: operator_name() };
     session::ask_agent(&args.host_dir, &decision)?;
-    let outcome = session::wait_for_outcome(&args.host_dir, serial)?;
+    session::wait_for_outcome(&args.host_dir, serial)
+}
+
+fn print_outcome(outcome: &ApplyOutcome, args: &RollbackArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let out = &mut std::io::stdout();
     Failure::unless_closed(if args.output.is_data() {
-        args.output.write(&versioned(OpenChangeRecord { verification: VerificationRecord::new(&outcome) }), out)
+        args.output.write(&versioned(OpenChangeRecord { verification: VerificationRecord::new(outcome) }), out)
     } else {
-        write!(out, "{}", outcome::text(&outcome, true, style))
+        write!(out, "{}", outcome::text(outcome, true, style))
     })?;
     Ok(if outcome.result == VersionResult::RolledBack { Exit::Done } else { Exit::Failed })
 }

@@ -61,7 +61,7 @@ pub(super) fn refuse_unconfirmed(host: &OperatedHost, resources: &[&IndexedResou
 }
 
 /// Fails for a hold that no confirmation can end.
-pub(super) fn question_for(hold: &Hold) -> Result<&'static str, Failure> {
+pub(in crate::cli) fn question_for(hold: &Hold) -> Result<&'static str, Failure> {
     Ok(match hold {
         Hold::Unfinished(_) => "Mark it as done, unless its check finds drift?",
         Hold::DataLoss(_) => "Is its data restored, or no longer needed?",

@@ -39,6 +39,11 @@
     sed -i 's/self.send_response(200)/__import__("time").sleep(999)/' shop.py
   ends: rolled-back
   says: "the check"
+- name: a bad import without notify
+  edit: |-
+    sed -i 's/^import json/import jsno/' shop.py; sed -i '/svc.shop/d' graph.yaml
+  ends: reported
+  says: "does not notify svc[shop]"
 - name: invalid JSON
   edit: |-
     sed -i 's/8000,/8000/' shop.json
@@ -160,6 +165,16 @@
     sed -i 's/Port 22/Port 2222/' sshd.conf
   ends: rolled-back
   says: "no new SSH login"
+- name: sshd listens only on loopback
+  edit: |-
+    echo ListenAddress 127.0.0.1 >>sshd.conf
+  ends: rolled-back
+  says: "only on the loopback interface"
+- name: a misspelled sshd option without notify
+  edit: |-
+    sed -i s/PasswordAuth/PaswordAuth/ sshd.conf; sed -i '/svc.ssh/d' graph.yaml
+  ends: reported
+  says: "(not loaded by svc[ssh])"
 - name: a misspelled sshd option
   edit: |-
     sed -i s/PasswordAuth/PaswordAuth/ sshd.conf
@@ -193,8 +208,8 @@
 - name: the operator gets a shell that is not installed
   edit: |-
     sed -i s,/bin/bash,/bin/zsh, graph.yaml
-  ends: rolled-back
-  says: "Rolled back"
+  ends: refused
+  says: "/bin/zsh is not installed"
 - name: a syntax error in sudoers
   edit: |-
     sed -i 's/NOPASSWD: ALL/NOPASSWD ALL/' graph.yaml
@@ -209,7 +224,7 @@
   edit: |-
     sed -i 's/port: 22$/&\n    action: deny/' graph.yaml
   ends: rolled-back
-  says: "no new SSH login"
+  says: "this rule blocks port 22"
 - name: the firewall admits SSH only from another network
   edit: |-
     sed -i 's,port: 22$,&\n    action: deny\n  - port: 22\n    from: 198.51.100.0/24,' graph.yaml

@@ -159,7 +159,7 @@ fn operate(hosts: &SshHosts) {
         hosts.expect(line, 69, &["no agent is running"]);
     }
     hosts.expect("mgmt recheck", 69, &["`mgmt on HOSTS -- recheck`"]);
-    hosts.expect("mgmt resume --accept", 1, &["`mgmt on HOSTS -- resume --accept`"]);
+    hosts.expect("mgmt resume --accept", 1, &["`mgmt on HOSTS -- confirm`"]);
     hosts.laptop.write("/srv/secret/graph.yaml", "values: {a: }\nlayers: [{file: s.yaml.age}]\nresources: {}\n");
     let encrypt =
         "cd /srv/secret; cp ~/.ssh/id_ed25519.pub operators.pub; echo 'a: b' >s.yaml; mgmt secret encrypt s.yaml";

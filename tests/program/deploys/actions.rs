@@ -130,20 +130,23 @@ fn the_advice_for_held_removals_works_with_the_keys_of_a_deploy() {
     let ci = colleague(&fleet, "ci", "deploy");
     fleet.write_site(PURGE);
     anna.run("deploy site").shows(0, &[]);
-    anna.run("on * -- resume --accept").shows(1, &["nothing to accept"]);
+    anna.run("on * -- resume --accept").shows(1, &["nothing to confirm"]);
     litter(&fleet, "web1", 0..1000);
     let advice = "To continue: mgmt on web1 -- confirm 'file[conf]'";
     fleet.wait_until("the table has the advice", || anna.run("status").out.contains(advice));
     anna.run("on * -- status").shows(0, &[advice]);
-    fleet.recipe("web1").run_command(["status", "--local"]).shows(0, &["To continue: mgmt resume 'file[conf]'"]);
+    fleet.recipe("web1").run_command(["status", "--local"]).shows(0, &["To continue: mgmt confirm 'file[conf]'"]);
 
     on_call.run("on web1 -- resume --accept").shows(77, &["must sign"]);
     on_call.run("on web1 -- recheck").shows(1, &[advice]);
     ci.run("on web1 -- recheck").shows(77, &["must sign"]);
     anna.run("on web1 -- resume conf --accept").shows(64, &["absolute path"]);
     assert!(!is_purged(&fleet, "web1"));
-    let texts = ["lb1: nothing to accept", "more\n  file[conf] would remove 1000 files", "web1: accepted: file[conf]"];
-    ci.run("on * -- resume file[conf] --accept").shows(0, &texts);
+    ci.run("on * -- confirm").shows(0, &["would remove 1000 files", "nothing was confirmed", "no remnants"]);
+    ci.run("on * -- confirm --yes").expect_code(64);
+    assert!(!is_purged(&fleet, "web1"));
+    let texts = ["lb1: no held changes", "more\n  file[conf] would remove 1000 files", "web1: accepted: file[conf]"];
+    ci.run("on * -- confirm file[conf] --yes").shows(0, &texts);
     fleet.wait_until("the files are removed", || is_purged(&fleet, "web1"));
     anna.run("on web1 -- who file[conf]").shows(0, &["file[conf], declared at ", "accepted by ci: would remove"]);
     assert_eq!(on_call.json("on web1 -- recheck")["answer"]["failed"], false);

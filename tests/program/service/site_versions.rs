@@ -37,7 +37,7 @@ fn rollback_returns_to_the_newest_version_that_did_not_fail() {
     agent.stop();
     let _agent = start_agent(&host);
 
-    assert_has(&host.ok("rollback"), &["-four\n    +two", "- file[", "Version 2 is verified."]);
+    assert_has(&host.ok("rollback"), &["-four\n    +two", "- file[", "Returned to version 2, which is verified."]);
     assert_eq!(host.shell("cat out/*"), "two\n");
     host.ok("rollback");
     assert_eq!(host.read("out/app"), "one\n");

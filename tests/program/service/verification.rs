@@ -31,11 +31,11 @@ fn append(host: &SiteDirectory, lines: &str) {
     host.write("work/graph.yaml", host.read("work/graph.yaml") + &lines + "\n");
 }
 
-/// Starts an apply with rollback that waits in a command until `out/waiting` is removed.
-fn start_slow_apply(host: &SiteDirectory) -> TestProcess {
+/// Starts an apply that waits in a command until `out/waiting` is removed.
+fn start_slow_apply(host: &SiteDirectory, option: &str) -> TestProcess {
     let wait = "touch OUT/done OUT/waiting; while test -e OUT/waiting; do sleep 0.05; done";
     append(host, &format!("  exec:\n  - {{name: slow, shell: /bin/sh, cmd: '{wait}', creates: OUT/done}}"));
-    let command = host.agent("apply work --agent --rollback".split(' '));
+    let command = host.agent(["apply", "work", "--agent", option]);
     wait_until("the new site is being applied", || {
         host.path("out/waiting").exists() && host.read("out/app") == "bad\n"
     });
@@ -64,6 +64,9 @@ fn an_unattended_apply_is_verified_but_only_rolls_back_on_request() {
     );
     assert_eq!(host.read("out/app"), "bad\n");
     assert_has(&host.ok("status"), &["site: version 3 (failed), from "]);
+    assert_has(&host.ends(1, "status --check").out, &["version 3 of the site failed the health check"]);
+    host.ok("rollback");
+    host.ok("status --check");
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn a_check_that_failed_beforehand_fails_the_apply_without_a_rollback() {
     let (host, _agent) = host_with_mistake();
     assert_has(&host.ok("apply work --agent --no-checks"), &["Version 2 is verified."]);
     host.write("work/app.conf", "still bad\n");
-    assert_has(&host.ends(1, "apply work --agent --rollback").out, &["already failed before", "Version 3 is active."]);
+    assert_has(&host.ends(1, "apply work --agent --rollback").out, &["already failed before", "Version 3 failed"]);
     assert_eq!(host.read("out/app"), "still bad\n");
 
     host.write("work/app.conf", "worse\n");
@@ -137,7 +140,7 @@ fn the_prompt_turns_rollback_on_and_the_operator_may_keep_a_failed_change() {
 #[test]
 fn an_open_change_locks_the_host_and_can_be_rolled_back_early() {
     let (host, _agent) = host_with_mistake();
-    let mut command = start_slow_apply(&host);
+    let mut command = start_slow_apply(&host, "--rollback");
     for line in ["apply work --agent", "apply work --hostname h", "confirm"] {
         assert_has(&host.ends(75, line).err, &["version 2 of the site, applied by", "is being applied"]);
     }
@@ -148,9 +151,29 @@ fn an_open_change_locks_the_host_and_can_be_rolled_back_early() {
 }
 
 #[test]
+fn rollback_also_ends_an_apply_without_a_restore_point() {
+    let (host, _agent) = host_with_mistake();
+    let _command = start_slow_apply(&host, "--no-rollback");
+    assert_has(&host.ok("rollback --yes"), &["Returned to version 1"]);
+    assert_eq!(host.read("out/app"), "good\n");
+}
+
+#[test]
+fn a_drop_in_directory_has_health_checks_too() {
+    let (host, _agent) = host_with(
+        "== web.d/checks.yaml
+deploy: {checks: [{cmd: 'false', before: false}]}
+resources: {}
+== web.d/files.yaml
+resources: {file: [{path: OUT/app, content: x}]}",
+    );
+    assert_has(&host.ends(1, "apply web.d --agent --rollback").out, &["the check `false` failed", "Rolled back"]);
+}
+
+#[test]
 fn a_killed_agent_resumes_verification_and_still_rolls_back() {
     let (host, agent) = host_with_mistake();
-    let mut command = start_slow_apply(&host);
+    let mut command = start_slow_apply(&host, "--rollback");
     agent.kill();
     host.shell("rm out/waiting");
     let _agent = start_agent(&host);
@@ -162,13 +185,16 @@ fn a_killed_agent_resumes_verification_and_still_rolls_back() {
 #[test]
 fn a_reboot_rolls_back_a_change_that_nobody_verified() {
     let (host, agent) = host_with_mistake();
-    start_slow_apply(&host).kill();
+    start_slow_apply(&host, "--rollback").kill();
     agent.kill();
     host.shell(r#"rm out/waiting; sed -i 's/"boot":"[^"]*"/"boot":"earlier"/' state/h/deploy/apply"#);
     let agent = start_agent(&host);
     agent.wait_for_log("was rolled back; the host rebooted before the change was verified", 1);
     assert_eq!(host.shell("cat out/app etc/site/app.conf"), "good\ngood\n");
     assert_eq!(agent.log_count("exec[slow]"), 0);
+    for line in ["status", "confirm"] {
+        assert_has(&host.ok(line), &["of version 2, was rolled back: the host rebooted"]);
+    }
 }
 
 #[mgmt_testkit::needs("script")]

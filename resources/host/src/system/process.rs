@@ -3,6 +3,8 @@
 //! A program has ended when its first process has, even if others hold its pipes. A time limit, a stop signal and a
 //! dropped future all end its whole process group. This module must not know what any program does.
 
+pub mod tree;
+
 mod child;
 mod group;
 mod limits;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{ApplyContext, Fault, Urgency};
 use mgmt_host::system::blocking::run_blocking;
-use mgmt_host::system::process_tree::{children_of, process_name};
+use mgmt_host::system::process::tree::{children_of, process_name};
 use mgmt_host::system::systemd::ServiceManager;
 use tokio::time::Instant;
 

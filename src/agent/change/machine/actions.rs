@@ -113,3 +113,8 @@ pub enum ChangeEvent {
     ProgramChecked(Result<bool, String>),
     Decided(FailureDecision),
 }
+
+/// Ends a change that stays.
+pub(super) fn keep(transition: Transition) -> Vec<ChangeAction> {
+    vec![HostStep::CloseRestorePoint.into(), transition.into(), HostStep::DisarmRescue.into()]
+}

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use mgmt_base::wording::RecordedDrift;
 
-use super::actions::{ChangeAction, ChangeEvent, HostStep, Transition, VerificationSample};
-use super::{ChangeStage, OpenChange, keep};
+use super::actions::{ChangeAction, ChangeEvent, HostStep, Transition, VerificationSample, keep};
+use super::open_change::{ChangeStage, OpenChange};
 use crate::change::notes::{LoginState, LoginVerdict, VerificationNotes, VerificationWait};
 use crate::change::verification::{Verification, VerificationRemainder, VerificationStep};
 

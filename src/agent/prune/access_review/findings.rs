@@ -3,12 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_base::plural::some_of;
+use mgmt_host::system::accounts::sshd_config::SshdConfig;
 use mgmt_resources::remnants::administrators::{AccessOutlook, AccountAccess, Certainty};
-
-use super::AccessReview;
 
 const DEFAULT_SSH_PORT: u16 = 22;
 const ROOT: &str = "root";
+
+/// What a plan means for access to the host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AccessReview {
+    /// Whether the plan changes sshd, PAM, sudo, a firewall or the operator's account.
+    pub needs_login_test: bool,
+    /// A lockout of the operator or the last administrator that no login test could prevent. `warnings` has it too.
+    pub lockout: Option<String>,
+    pub warnings: Vec<String>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct AccessState {
@@ -16,17 +25,26 @@ pub(super) struct AccessState {
     accounts: Option<BTreeMap<String, AccountAccess>>,
     /// Empty if sshd's configuration is missing or cannot be read.
     ssh_ports: BTreeSet<u16>,
+    listens_only_on_loopback: bool,
 }
 
 impl AccessState {
     /// Blocks.
     pub(super) fn of(outlook: &AccessOutlook<'_>) -> Self {
-        let ssh_ports = match outlook.sshd_config().map(|config| config.ports()) {
+        let config = outlook.sshd_config();
+        let ssh_ports = match config.as_ref().map(SshdConfig::ports) {
             Ok(ports) if ports.is_empty() => [DEFAULT_SSH_PORT].into(),
             ports => ports.unwrap_or_default(),
         };
-        Self { accounts: outlook.access().ok(), ssh_ports }
+        let listens_only_on_loopback = config.as_ref().is_ok_and(listens_only_on_loopback);
+        Self { accounts: outlook.access().ok(), ssh_ports, listens_only_on_loopback }
     }
+}
+
+fn listens_only_on_loopback(config: &SshdConfig) -> bool {
+    let mut addresses = config.all("listenaddress").filter_map(|setting| setting.arguments.first()).peekable();
+    let is_loopback = |address: &String| ["127.", "::1", "[::1]", "localhost"].iter().any(|it| address.starts_with(it));
+    addresses.peek().is_some() && addresses.all(is_loopback)
 }
 
 pub(super) struct AccessComparison<'a> {
@@ -38,6 +56,8 @@ pub(super) struct AccessComparison<'a> {
     /// Whether the plan removes sudo itself.
     pub(super) ends_sudo: bool,
     pub(super) reloads_sshd: bool,
+    /// The operator's new shell, if it is not installed and the plan cannot install it.
+    pub(super) missing_shell: Option<String>,
 }
 
 enum Finding {
@@ -48,7 +68,9 @@ enum Finding {
 impl AccessComparison<'_> {
     pub(super) fn review(&self) -> AccessReview {
         let mut review = AccessReview::default();
-        for finding in [self.lost_access(), self.moved_port()].into_iter().flatten() {
+        for finding in
+            [self.lost_access(), self.lost_shell(), self.moved_port(), self.moved_to_loopback()].into_iter().flatten()
+        {
             let text = match finding {
                 Finding::Lockout(text) => {
                     review.lockout.get_or_insert_with(|| text.clone());
@@ -99,6 +121,20 @@ impl AccessComparison<'_> {
         Some(Finding::Warning(format!("no local account would have sudo any longer. Now, {names} can use it")))
     }
 
+    fn lost_shell(&self) -> Option<Finding> {
+        let (name, shell) = self.operator.zip(self.missing_shell.as_ref())?;
+        Some(Finding::Lockout(format!(
+            "your account {name} could no longer log in, because its shell {shell} is not installed"
+        )))
+    }
+
+    /// The operator may connect through a tunnel.
+    fn moved_to_loopback(&self) -> Option<Finding> {
+        let text = "sshd would listen only on the loopback interface, so no other machine could log in directly";
+        (self.after.listens_only_on_loopback && !self.before.listens_only_on_loopback)
+            .then(|| Finding::Warning(text.to_owned()))
+    }
+
     fn moved_port(&self) -> Option<Finding> {
         let closed = some_of(self.before.ssh_ports.difference(&self.after.ssh_ports));
         if closed.is_empty() || self.after.ssh_ports.is_empty() {
@@ -130,7 +166,11 @@ mod tests {
             let letters = letters.as_bytes();
             (name.to_owned(), AccountAccess { login: certainty(letters[0]), sudo: certainty(letters[1]) })
         };
-        AccessState { accounts: Some(accounts.split(' ').map(account).collect()), ssh_ports: [port].into() }
+        AccessState {
+            accounts: Some(accounts.split(' ').map(account).collect()),
+            ssh_ports: [port].into(),
+            ..AccessState::default()
+        }
     }
 
     fn comparison<'a>(operator: Option<&'a str>, before: &str, after: &str) -> AccessComparison<'a> {
@@ -141,6 +181,7 @@ mod tests {
             ends_sshd: false,
             ends_sudo: false,
             reloads_sshd: true,
+            missing_shell: None,
         }
     }
 

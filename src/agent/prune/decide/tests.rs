@@ -306,7 +306,7 @@ fn a_rollback_restores_what_the_ledger_knew_and_prunes_only_what_the_version_cre
     create(&mut ledger, &mut host, "/new");
 
     // The restore point brings `/a` back.
-    ledger.roll_back_to(copy);
+    ledger.roll_back_to(copy, "/deploy".as_ref());
     assert_eq!(deploy(&mut ledger, 1, &[file("/a")], &host), ["/new Prune"]);
     ledger.note("/new", Sighting::Removed);
     assert_eq!(deploy(&mut ledger, 3, &[file("/b")], &host), ["/a Prune"]);

@@ -16,7 +16,7 @@ use crate::change::login_groups::LoginGroups;
 use crate::change::machine::{ChangeMachine, ChangeStage, HostStep, Protection};
 use crate::change::notes::LoginState;
 use crate::handover::applies::{ApplyExecution, ApplyOrder};
-use crate::handover::history::{ApplyHistory, SiteVersion, VersionResult};
+use crate::handover::history::ApplyHistory;
 use crate::handover::installed_site::DirectoryId;
 use crate::handover::open_apply::{OpenApply, PreviousSite};
 use crate::handover::site_directory::StagedSite;
@@ -24,6 +24,7 @@ use crate::handover::site_policy::SitePolicy;
 use crate::handover::steps::HandoverStep;
 use crate::handover::store::RESTORE_POINT;
 use crate::handover::terms::{ApplyTerms, LoginTerms, SiteSource};
+use crate::handover::version::{SiteVersion, VersionResult};
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::pauses::BootMoment;
 
@@ -147,6 +148,7 @@ fn adopt_running_site(history: &mut ApplyHistory, control: &AgentControlHandler,
         by: None,
         time_ms: unix_ms(),
         result: VersionResult::Unverified,
+        failed_check: None,
         is_edited: false,
         kept_at: None,
         hash: None,
@@ -167,6 +169,7 @@ fn next_version(history: &ApplyHistory, order: &ApplyOrder, staged: &StagedSite,
         by: Some(order.by.clone()),
         time_ms: unix_ms(),
         result: VersionResult::Unverified,
+        failed_check: None,
         is_edited: restored.is_some_and(|version| version.is_edited),
         kept_at: None,
         hash,

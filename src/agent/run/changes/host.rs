@@ -16,7 +16,7 @@ use crate::run::control_handler::AgentControlHandler;
 use crate::service::selector::ResourceSelector;
 
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const STANDSTILL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a rollback waits for cancelled work, which may be that of a package tool.
 const CANCEL_WAIT: Duration = Duration::from_secs(600);
 /// How long a rollback waits for the previous graph.
@@ -85,7 +85,7 @@ impl ChangedHost {
     /// Waits until the whole host is no longer paused, and stops the graph.
     pub(in crate::run) async fn stop_graph(&self) {
         while self.is_all_paused() {
-            sleep(PAUSE_POLL_INTERVAL).await;
+            sleep(STANDSTILL_POLL_INTERVAL).await;
         }
         drop(self.0.deploys.switch(SiteSwitch::Clear).await);
     }

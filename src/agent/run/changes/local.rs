@@ -26,10 +26,9 @@ use crate::change::unloaded_files::unloaded_files;
 use crate::change::verification::{CHECK_PATIENCE, ResourceHealth, VerificationPolicy};
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::handover::applies::{ApplyFindings, LocalApplies};
-use crate::handover::history::{ApplyOutcome, VersionResult};
 use crate::handover::open_apply::{LOGIN_TIME, OpenApply, QUESTION_TIME};
 use crate::handover::steps::HandoverStep;
-use crate::handover::terms::OnFailure;
+use crate::handover::version::{ApplyOutcome, VersionResult};
 use crate::kinds::subject_of;
 use crate::run::control_handler::AgentControlHandler;
 use crate::run_result::RunEnding;
@@ -48,6 +47,8 @@ pub(super) struct LocalChange {
     declared: BTreeSet<Id>,
     notes: VerificationNotes,
     findings: ApplyFindings,
+    /// The changed files that their services have not read yet.
+    unloaded: Vec<String>,
     /// Until when a check that already failed before the change may start to pass.
     excused_until: Option<Instant>,
     /// A settings or binary problem that the agent had before the change.
@@ -63,6 +64,7 @@ impl LocalChange {
             declared,
             notes: VerificationNotes { login, ..VerificationNotes::default() },
             findings: ApplyFindings::default(),
+            unloaded: Vec::new(),
             excused_until: None,
             program_problem: control.warnings.lock().get("program").cloned(),
         }
@@ -175,13 +177,12 @@ impl LocalChange {
         let remaining = control.health().resources.into_iter().filter(is_existing_problem);
         let remaining: BTreeSet<_> = remaining.map(|resource| resource.name).collect();
         log.start_soak(&open.ignored);
+        let unloaded = block_in_place(|| unloaded_files(&changed, &index, &control.host.machine));
+        self.unloaded = unloaded.iter().map(|it| format!("{} (not loaded by {})", it.file, it.reader)).collect();
         let update = |open: &mut OpenApply| {
             open.ignored.retain(|name| remaining.contains(name));
             open.applied.get_or_insert_with(BootMoment::now);
             open.soak = Some(soak);
-            if open.starts == 0 {
-                open.remarks.extend(unloaded_files(&changed, &index));
-            }
         };
         // A login that is newer than `applied` must stay valid after a restart.
         if open.login.is_some() {
@@ -223,8 +224,15 @@ impl LocalChange {
             Transition::Pass(_) => {
                 self.take_report();
                 self.findings.reason = self.findings.reason.take().or_else(|| self.held_back_corrections());
-                let is_complete = self.findings.unverified.is_empty() && self.findings.reason.is_none();
-                self.close(if is_complete { VersionResult::Verified } else { VersionResult::Unverified });
+                self.findings.unverified.append(&mut self.unloaded);
+                let result = if self.findings.failed_check.is_some() {
+                    VersionResult::Failed
+                } else if self.findings.unverified.is_empty() && self.findings.reason.is_none() {
+                    VersionResult::Verified
+                } else {
+                    VersionResult::Unverified
+                };
+                self.close(result);
             }
             Transition::Fail(reason) => {
                 self.take_report();
@@ -330,10 +338,14 @@ impl LocalChange {
     async fn run_checks(&mut self, open: &OpenApply) -> Result<(), String> {
         self.host.repeat_observations();
         let (excused, others): (Vec<_>, Vec<_>) = open.policy.checks.iter().partition(|check| check.is_excused);
-        for check in others {
-            run_check(&check.command).await.map_err(|failure| failure.with_output())?;
-        }
         self.findings.reason = None;
+        self.findings.failed_check = None;
+        for check in others {
+            if let Err(failure) = run_check(&check.command).await {
+                self.findings.failed_check = Some(check.command.clone());
+                return Err(failure.with_output());
+            }
+        }
         for check in excused {
             let mut result = run_check(&check.command).await;
             while result.is_err() && self.excused_until.is_some_and(|end| Instant::now() < end) {
@@ -341,7 +353,8 @@ impl LocalChange {
                 result = run_check(&check.command).await;
             }
             if let Err(failure) = result {
-                let why = "It already failed before this apply, so that is no reason to roll back";
+                let why = "It already failed before this apply, so it causes no rollback unless it has `before: false`";
+                self.findings.failed_check = Some(check.command.clone());
                 self.findings.reason = Some(format!("{}. {why}", failure.with_output().trim_end_matches('.')));
                 break;
             }
@@ -350,13 +363,15 @@ impl LocalChange {
     }
 
     async fn await_decision(&self, open: &OpenApply) -> FailureDecision {
+        if !open.terms.can_roll_back() {
+            return FailureDecision::Keep;
+        }
         loop {
             if let Some((decision, _)) = &self.applies().execution.lock().decision {
                 return *decision;
             }
             match open.time_left(&BootMoment::now()) {
                 Some(left) if !left.is_zero() => sleep(left.min(IDLE_POLL_INTERVAL)).await,
-                _ if open.terms.on_failure == OnFailure::Keep => return FailureDecision::Keep,
                 _ => return FailureDecision::RollBack,
             }
         }
@@ -374,8 +389,6 @@ impl LocalChange {
         let not_undone = irreversible.filter(|id| open.starts > 0 || attempted.contains(*id));
         self.findings =
             ApplyFindings { not_undone: not_undone.map(Id::to_string).collect(), ..ApplyFindings::default() };
-        // They describe the failed version.
-        control.applies.update_in_memory(|open| open.remarks.retain(|_| open.starts > 0));
     }
 
     async fn load_previous(&self) {

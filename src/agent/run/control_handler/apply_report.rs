@@ -1,9 +1,10 @@
-//! What the agent knows about the result of a site that was handed to it.
+//! What the agent knows about the site that it runs, for `mgmt apply` with and without `--agent`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_base::control::host::EnforcedGraph;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
 use mgmt_engine::Id;
 use mgmt_engine::report::VertexState;
@@ -12,7 +13,9 @@ use tokio::task::block_in_place;
 
 use super::AgentControlHandler;
 use crate::handover::applies::FinalReport;
+use crate::kinds::is_command;
 use crate::run_result::{RunEnding, RunResult};
+use crate::service::index::IndexedResource;
 
 impl AgentControlHandler {
     /// The paths that the graph manages within a directory, relative to it. Parents come first.
@@ -24,10 +27,10 @@ impl AgentControlHandler {
         inside.into_iter().map(Path::to_owned).collect()
     }
 
-    /// The path of the agent's own graph relative to a directory, if it is a file there.
+    /// The path of the agent's own graph relative to a directory, if it exists there.
     pub(in crate::run) fn running_graph_in(&self, site: &Path) -> Option<PathBuf> {
         let graph = normalize_path(self.deploys.own_graph.lock().source.file()?);
-        graph.strip_prefix(normalize_path(site)).ok().filter(|_| graph.is_file()).map(Path::to_owned)
+        graph.strip_prefix(normalize_path(site)).ok().filter(|_| graph.exists()).map(Path::to_owned)
     }
 
     /// Unlike a single run, an agent waits forever for a missing disk or a flapping resource. Waiting is not work, and
@@ -54,5 +57,23 @@ impl AgentControlHandler {
             obstacles: of_host.map(|(_, it)| it.to_string()).chain(unmet.map(ToString::to_string)).collect(),
             result: RunResult::new(&name, (ending, Duration::ZERO), &vertices, &health, self.remnants()),
         }
+    }
+}
+
+/// The agent's answer to a plain `mgmt apply`.
+pub(super) fn enforced_graph(control: &AgentControlHandler) -> EnforcedGraph {
+    let index = control.records.index();
+    let graph = control.engine.graph();
+    let is_enforcing = !control.host.noop;
+    let vertices = control.snapshot_where(|it| is_enforcing && it.state.is_right() && it.reason.is_none()).vertices;
+    let enforced = vertices.iter().map(|vertex| &vertex.id).filter(|id| {
+        let is_noop = graph.number(id).is_none_or(|number| graph.vertices()[number].meta.noop);
+        !is_noop && !control.pauses.is_paused(id) && !is_command(&graph, id)
+    });
+    let own_graph = control.deploys.own_graph.lock().source.file().map(Into::into);
+    EnforcedGraph {
+        graph: own_graph.filter(|_| control.deploys.state().active().is_none()),
+        is_service: control.host.is_service,
+        resources: enforced.map(|id| (id.to_string(), index.get(id).and_then(IndexedResource::subject_key))).collect(),
     }
 }

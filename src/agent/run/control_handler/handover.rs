@@ -1,6 +1,6 @@
 //! The agent's end of the connection of `mgmt apply --agent`. [`crate::handover`] describes the exchange.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::time::Duration;
 
@@ -83,8 +83,7 @@ impl AgentControlHandler {
     }
 
     fn decide(&self, serial: u64, decision: FailureDecision, by: String) -> Result<(), Failure> {
-        let open = self.applies.open_apply().filter(|open| open.terms.can_roll_back());
-        let stage = open.filter(|_| self.applies.latest().0 == serial).map(|open| open.stage);
+        let stage = self.applies.open_apply().filter(|_| self.applies.latest().0 == serial).map(|open| open.stage);
         match (stage, decision) {
             (Some(ChangeStage::Failed), _) | (Some(_), FailureDecision::RollBack) => {
                 self.applies.execution.lock().decision.get_or_insert((decision, by));
@@ -145,7 +144,7 @@ impl AgentControlHandler {
     ) -> Result<(), Failure> {
         let start = Instant::now();
         let mut working_at = start + PROGRESS_LOG_INTERVAL;
-        let mut shown = std::mem::discriminant(&ApplyProgress::Applying);
+        let mut shown = HashSet::from([ApplyProgress::Applying.word()]);
         let report = loop {
             timeout(POLL_INTERVAL, self.applies.changed.notified()).await.ok();
             let progress = self.applies.open_apply().map(|open| open.progress(&BootMoment::now()));
@@ -155,8 +154,7 @@ impl AgentControlHandler {
                 break report;
             } else if wait.limit.is_some_and(|limit| start.elapsed() >= limit) {
                 break block_in_place(|| self.final_report(RunEnding::TimedOut));
-            } else if let Some(new) = progress.filter(|it| wait.wants_progress && std::mem::discriminant(it) != shown) {
-                shown = std::mem::discriminant(&new);
+            } else if let Some(new) = progress.filter(|it| wait.wants_progress && shown.insert(it.word())) {
                 send(connection, HandoverReply::Progress(new)).await?;
             } else if is_applying && Instant::now() >= working_at {
                 working_at = Instant::now() + PROGRESS_LOG_INTERVAL;

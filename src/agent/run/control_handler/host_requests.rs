@@ -15,10 +15,10 @@ use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::resource::CheckEffect;
 use serde_json::Value;
 
+use super::apply_report::enforced_graph;
 use crate::action::ActionHost as _;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::plan::{PlanAnswer, PlannedResult, plan_vertex};
-use crate::run::agent_conflicts::enforced_graph;
 use crate::service::http::{HttpAnswer, HttpRequest, StatusCode};
 use crate::service::metrics::AgentFigures;
 use crate::service::selector::ResourceSelector;

@@ -81,6 +81,8 @@ impl AgentControlHandler {
         warnings.extend(self.warnings.lock().values().cloned());
         warnings.extend(self.guards.objections(&self.engine).warnings);
         warnings.extend(self.failed_part_warnings());
+        let graph = self.options.lock().file.clone();
+        warnings.extend(self.applies.failed_check_warning(graph.as_ref()));
         warnings.extend(self.mesh.warning());
         warnings.extend(self.mesh.filling_store());
         let etcd = self.etcd_listener.lock().clone();
@@ -122,6 +124,7 @@ impl AgentControlHandler {
         notes.extend(self.guards.objections(&self.engine).notes);
         notes.extend(self.awaits_quiet_site.lock().then(|| crate::prune::QUIET_SITE_NOTE.to_owned()));
         notes.extend(self.remnants().notes());
+        notes.extend(self.applies.rollback_note());
         notes.extend(self.polled_note());
         let etcd = self.etcd_listener.lock().clone();
         notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));

@@ -4,47 +4,34 @@ mod consent;
 mod copy_plan;
 mod follow;
 pub(in crate::cli) mod outcome;
+pub(in crate::cli) mod request;
 pub(in crate::cli) mod session;
+mod site_review;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use mgmt_agent::handover::copy::SiteOrigin;
-use mgmt_agent::handover::history::{SiteVersion, VersionResult};
+use mgmt_agent::handover::version::VersionResult;
 use mgmt_agent::handover::{ResultWait, SiteOffer};
 use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::prune::RemnantList;
 use mgmt_agent::run_result::{RunEnding, RunResult};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
-use mgmt_base::host_dir::HostDirArgs;
 use mgmt_engine::report::VertexState;
 use mgmt_fleet::caller::{local_operator, operator_name};
 use mgmt_site::front_end::SourceCode;
 use serde::Serialize;
 
 use super::{ApplyRecord, ApplyReport, print_events};
-use crate::cli::args::{ApplyArgs, ApplyVerificationArgs, OutputArgs};
+use crate::cli::args::ApplyArgs;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 use copy_plan::CopyPlan;
 use follow::{AgentWork, Follower};
 use outcome::VerificationRecord;
+use request::{Handover, invalid_site, with_old_site};
 use session::HandoverSession;
-
-/// A site that is to replace that of the agent.
-pub(in crate::cli) struct Handover<'a> {
-    pub(in crate::cli) origin: SiteOrigin,
-    /// For `mgmt rollback`: the kept version at `origin`.
-    pub(in crate::cli) restores: Option<&'a SiteVersion>,
-    pub(in crate::cli) host_dir: &'a HostDirArgs,
-    pub(in crate::cli) verification: &'a ApplyVerificationArgs,
-    pub(in crate::cli) output: OutputArgs,
-    pub(in crate::cli) is_strict: bool,
-    pub(in crate::cli) yes: bool,
-    pub(in crate::cli) time_limit: Option<Duration>,
-    pub(in crate::cli) has_detailed_exit: bool,
-}
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -104,11 +91,6 @@ impl Handover<'_> {
         Ok(exit_code(&work.result, self.has_detailed_exit))
     }
 
-    /// Where the operator corrects a mistake.
-    fn source_directory(&self) -> &Path {
-        self.restores.and_then(|version| version.source.directory.as_deref()).unwrap_or(&self.origin.top)
-    }
-
     fn print_result(
         &self,
         work: &AgentWork,
@@ -134,14 +116,6 @@ impl Handover<'_> {
         }
         outcome.iter().try_for_each(|outcome| write!(out, "{}", outcome::text(outcome, *is_reason_shown, style)))
     }
-}
-
-fn invalid_site() -> Failure {
-    Failure::new(Exit::Graph, "the site is not valid")
-}
-
-fn with_old_site(failure: Failure) -> Failure {
-    failure.with_hint("The agent keeps its current graph")
 }
 
 /// The graph that the arguments name, unless they ask for something that the agent would forget.

@@ -1,10 +1,12 @@
-//! What a plan means for a rollback.
+//! What a plan means for its verification and its rollback.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use mgmt_agent::service::index::StoredId;
+use mgmt_agent::change::unloaded_files::{UnloadedFile, unloaded_files};
+use mgmt_agent::service::index::{HostIndex, StoredId};
 use mgmt_engine::{Graph, Id};
+use mgmt_host::HostServices;
 use mgmt_resources::kind::ResourceRelations;
 
 #[derive(Debug, Default)]
@@ -32,4 +34,17 @@ impl PlannedEffects {
         }
         effects
     }
+}
+
+/// A mistake in a file that nothing loads would pass verification, and strike at the next restart.
+pub(super) fn unloaded_warnings(changing: &[&Id], index: &HostIndex, host: &HostServices) -> Vec<String> {
+    let warning = |UnloadedFile { file, reader }| {
+        format!(
+            "{file} does not notify {reader}, so its change takes effect only at the next restart, unverified. Add `notify`"
+        )
+    };
+    unloaded_files(&changing.iter().copied().cloned().collect(), index, &host.machine)
+        .into_iter()
+        .map(warning)
+        .collect()
 }

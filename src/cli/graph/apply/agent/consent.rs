@@ -2,26 +2,18 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
-use mgmt_agent::deploy::files::git::{Ancestry, GitCheckout};
-use mgmt_agent::handover::history::SiteVersion;
-use mgmt_agent::handover::terms::{ApplyTerms, DEFAULT_SOAK, LoginTerms, OnFailure, SiteSource};
-use mgmt_agent::handover::{CopyDestination, have_same_contents};
-use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_agent::handover::CopyDestination;
+use mgmt_agent::handover::terms::{ApplyTerms, DEFAULT_SOAK, LoginTerms, OnFailure};
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::some_of;
-use mgmt_host::system::process_tree::SshSession;
+use mgmt_host::system::process::tree::SshSession;
 
-use super::Handover;
 use super::copy_plan::CopyPlan;
 use super::outcome::origin_text;
+use super::request::Handover;
 use crate::cli::operate::dialog::{asks, confirm, declined, read_answer};
 use crate::cli::print::{Colour, ResultStyle};
-
-/// Where a site comes from, and what would be lost with the site that it replaces.
-pub(super) struct SiteReview {
-    source: SiteSource,
-    pub(super) warnings: Vec<String>,
-}
 
 /// Fails if an option needs an agent that verifies, and this one does not.
 pub(super) fn check_support(handover: &Handover<'_>, destination: &CopyDestination) -> Result<(), Failure> {
@@ -35,48 +27,6 @@ pub(super) fn check_support(handover: &Handover<'_>, destination: &CopyDestinati
     }
     tracing::warn!("{problem}. {remedy}");
     Ok(())
-}
-
-pub(super) fn review_site(handover: &Handover<'_>, destination: &CopyDestination) -> SiteReview {
-    let checkout = GitCheckout::containing(&handover.origin.top).filter(|_| handover.restores.is_none());
-    let active = destination.history.as_ref().and_then(|history| history.active_version());
-    let outdated =
-        checkout.as_ref().zip(active).and_then(|((checkout, _), active)| outdated_checkout(checkout, active));
-    SiteReview {
-        source: SiteSource {
-            directory: Some(handover.origin.top.clone()),
-            commit: checkout.as_ref().map(|(checkout, _)| checkout.commit().to_owned()),
-            is_dirty: checkout.is_some_and(|(_, is_dirty)| is_dirty),
-        },
-        warnings: lost_edits(destination).into_iter().chain(outdated).collect(),
-    }
-}
-
-/// Only a certain gap is a warning. A shallow clone cannot tell.
-fn outdated_checkout(checkout: &GitCheckout, active: &SiteVersion) -> Option<String> {
-    let commit = active.source.commit.as_deref().filter(|commit| *commit != checkout.commit())?;
-    (checkout.ancestry(commit) == Ok(Ancestry::Missing)).then(|| {
-        format!(
-            "your checkout lacks commit {commit}, which {} applied as version {}, so this apply would undo that commit. \
-             Run `git pull` or merge the commit first",
-            Printable(active.by.as_deref().unwrap_or("somebody")),
-            active.number
-        )
-    })
-}
-
-/// An edit that the new site has too is not lost.
-fn lost_edits(destination: &CopyDestination) -> Option<String> {
-    let CopyDestination { site, copy, hand_edits, .. } = destination;
-    let lost = hand_edits.iter().filter(|path| !have_same_contents(&site.join(path), &copy.join(path)));
-    let names = some_of(lost.map(|path| Printable(&path.to_string_lossy()).to_string()));
-    (!names.is_empty()).then(|| {
-        format!(
-            "somebody edited {names} in the agent's copy, {}, and this site lacks those edits. The edited copy will be \
-             kept beside it",
-            site.display()
-        )
-    })
 }
 
 /// Prints the plan, and asks for confirmation where that is needed.
@@ -160,7 +110,15 @@ fn notes(terms: &ApplyTerms, style: ResultStyle) -> String {
 
 fn question(handover: &Handover<'_>, rolls_back: bool) -> String {
     match handover.restores {
-        Some(version) => format!("Return to version {} ({})?", version.number, origin_text(&version.status())),
+        Some(version) => {
+            let status = version.status();
+            format!(
+                "Return to version {} ({}, {})?",
+                version.number,
+                status.result.replace('-', " "),
+                origin_text(&status)
+            )
+        }
         None if rolls_back => "Apply these changes, and roll back if verification fails?".to_owned(),
         None => "Apply these changes?".to_owned(),
     }

@@ -16,8 +16,8 @@ use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::DependencyKey;
 use mgmt_site::assemble::AssembledGraph;
 
-use super::consent::{SiteReview, review_site};
-use super::{Handover, invalid_site};
+use super::request::{Handover, invalid_site};
+use super::site_review::{SiteReview, review_site};
 use crate::cli::args::{GraphSourceArgs, PlanArgs, SiteReplacement};
 use crate::cli::graph::plan::{self, PlannedEffects};
 use crate::cli::operate::dialog::asks;

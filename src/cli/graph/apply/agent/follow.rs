@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use mgmt_agent::change::machine::FailureDecision;
 use mgmt_agent::handover::HandoverReply;
-use mgmt_agent::handover::history::ApplyOutcome;
 use mgmt_agent::handover::open_apply::{ApplyProgress, time_left_text};
 use mgmt_agent::handover::terms::ApplyTerms;
+use mgmt_agent::handover::version::ApplyOutcome;
 use mgmt_agent::run_result::{ResourceResult, RunResult};
 use mgmt_agent::settings::EventListener;
 use mgmt_base::diagnostic::Escaped;
@@ -20,8 +20,8 @@ use mgmt_engine::report::VertexState;
 use tokio::time::Instant;
 
 use super::outcome::{failure_line, print_kept_site};
+use super::request::with_old_site;
 use super::session::HandoverSession;
-use super::with_old_site;
 use crate::cli::operate::dialog::read_answer_within;
 use crate::cli::print::ResultStyle;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mgmt_agent::handover::history::{ApplyOutcome, LoginOutcome, VersionResult};
+use mgmt_agent::handover::version::{ApplyOutcome, LoginOutcome, VersionResult};
 use mgmt_base::control::status::SiteStatus;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::print_message;
@@ -71,12 +71,13 @@ pub(in crate::cli) fn text(outcome: &ApplyOutcome, is_reason_shown: bool, style:
     lines.extend(outcome.reason.iter().filter(|_| !is_reason_shown).map(|reason| failure_line(reason, style)));
     lines.extend(outcome.remarks.iter().map(|remark| warning(remark)));
     if outcome.login == LoginOutcome::Untested && outcome.result != VersionResult::RolledBack {
-        lines.push(warning(
-            "the change affects access, and no login was tested: log in again before you close this session",
-        ));
+        lines.push(warning("the change affects access, and no login was tested: check now that a new SSH login works"));
     }
     let number = outcome.version;
     let (colour, headline, details) = match outcome.result {
+        VersionResult::Verified if outcome.is_manual_rollback => {
+            (Colour::Green, format!("Returned to version {number}"), ", which is verified.".to_owned())
+        }
         VersionResult::Verified if outcome.login == LoginOutcome::Tested => {
             (Colour::Green, format!("Version {number} is verified"), ", and a new login works.".to_owned())
         }

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_agent::change::machine::FailureDecision;
-use mgmt_agent::handover::history::{ApplyHistory, ApplyOutcome};
+use mgmt_agent::handover::history::ApplyHistory;
 use mgmt_agent::handover::terms::ApplyTerms;
+use mgmt_agent::handover::version::ApplyOutcome;
 use mgmt_agent::handover::{CopyDestination, HandoverReply, HandoverRequest, ResultWait, SiteOffer};
 use mgmt_base::attempts::attempts;
 use mgmt_base::control::{ControlRequest, ControlStream, connect_to_agent};
@@ -22,6 +23,8 @@ const ABSENCE_TIME: Duration = Duration::from_secs(2);
 const RESTART_TIME: Duration = Duration::from_secs(30);
 /// The wait for an agent that went away during an apply. The rescue timer brings it back within this time.
 const RESCUE_TIME: Duration = Duration::from_secs(90);
+/// The longest wait for the rest of a verification, or for a rollback.
+const OUTCOME_TIME: Duration = Duration::from_secs(3600);
 
 pub(super) struct HandoverSession {
     agent: HostDirArgs,
@@ -82,14 +85,22 @@ pub(in crate::cli) fn history(agent: &HostDirArgs) -> Result<Option<ApplyHistory
     }
 }
 
+/// The same, but empty if no agent runs, or an older one.
+pub(in crate::cli) fn history_if_running(agent: &HostDirArgs) -> Result<ApplyHistory, Failure> {
+    match history(agent) {
+        Err(failure) if failure.exit == Exit::Unavailable => Ok(ApplyHistory::default()),
+        result => result.map(Option::unwrap_or_default),
+    }
+}
+
 /// Waits for the end of an apply that another command began.
 pub(in crate::cli) fn wait_for_outcome(agent: &HostDirArgs, serial: u64) -> Result<ApplyOutcome, Failure> {
-    loop {
+    for () in attempts(OUTCOME_TIME, RETRY_INTERVAL) {
         let HandoverReply::History(history) = request(agent, &HandoverRequest::History, RESCUE_TIME)?.1 else { break };
         match history.last {
             Some(outcome) if outcome.serial == serial => return Ok(outcome),
             _ if history.serial != serial || history.open.is_none() => break,
-            _ => std::thread::sleep(RETRY_INTERVAL),
+            _ => {}
         }
     }
     Err(Failure::new(Exit::Failed, "the result of the apply is unknown: see `mgmt status`"))

@@ -6,7 +6,6 @@ use std::io::{self, IsTerminal as _, Write as _};
 use mgmt_agent::action::ActionHost as _;
 use mgmt_agent::action::holds::Hold;
 use mgmt_agent::handover::HandoverRequest;
-use mgmt_agent::handover::open_apply::OpenApply;
 use mgmt_agent::prune::{PruneAnswer, PruneRequest, RemnantState};
 use mgmt_agent::service::pauses::BootMoment;
 use mgmt_agent::service::selector::ResourceSelector;
@@ -14,36 +13,30 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use mgmt_fleet::caller::operator_name;
 use mgmt_fleet::options::ReachArgs;
-use mgmt_host::system::process_tree::SshSession;
+use mgmt_host::system::process::tree::SshSession;
 
-use super::accept::question_for;
-use super::dialog::{ask, print_line};
-use super::local::OperatedHost;
 use crate::cli::args::ConfirmArgs;
 use crate::cli::graph::apply::agent::{outcome, session};
 use crate::cli::graph::prune;
+use crate::cli::operate::accept::question_for;
+use crate::cli::operate::dialog::{ask, print_line};
+use crate::cli::operate::local::OperatedHost;
 use crate::cli::print::ResultStyle;
-
-/// The apply that the agent has not yet kept or rolled back, with its serial number.
-pub(in crate::cli) fn open_apply(host: &OperatedHost) -> Result<Option<(OpenApply, u64)>, Failure> {
-    match session::history(&host.args) {
-        Ok(history) => Ok(history.and_then(|history| Some((history.open?, history.serial)))),
-        Err(failure) if failure.exit == Exit::Unavailable => Ok(None),
-        Err(failure) => Err(failure),
-    }
-}
 
 pub(in crate::cli) fn run(args: &ConfirmArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let host = OperatedHost::find_for_change(&args.host_dir)?;
-    if let Some((open, serial)) = open_apply(&host)? {
+    let history = session::history_if_running(&host.args)?;
+    if let Some(open) = &history.open {
         if open.awaits_login() && args.items.is_empty() {
-            return confirm_login(&host, serial, style);
+            return confirm_login(&host, history.serial, style);
         }
         open.lock_failure(&BootMoment::now()).map_or(Ok(()), Err)?;
     }
     let holds = find_holds(&host, &args.items)?;
     let removals = find_removals(&host, &args.items)?;
     if holds.is_empty() && removals.is_empty() {
+        // The operator may have come too late for a login test.
+        history.rollback_note().iter().try_for_each(print_line)?;
         return nothing_to_confirm(&args.items);
     }
     let dialog = Dialog { host: &host, yes: args.yes, can_ask: io::stdin().is_terminal() };

@@ -9,45 +9,19 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::plural::some_of;
 use mgmt_host::shell::quoted_if_needed;
-use mgmt_resources::traits::Subject;
 use mgmt_site::site_files::USUAL_GRAPH_FILE;
 use tokio::task::block_in_place;
 
-use super::control_handler::AgentControlHandler;
-use super::loading::LoadedGraph;
-use crate::kinds::is_command;
+use super::LoadedGraph;
 use crate::plan::{PlannedResult, plan_vertex};
-use crate::service::index::{HostIndex, IndexedResource};
+use crate::service::index::HostIndex;
 use crate::settings::RunSettings;
-
-/// Several resources may edit different parts of one file, so that path identifies none of them.
-fn key_of(resource: &IndexedResource) -> Option<String> {
-    let subject = resource.subject().filter(|_| resource.traits.subject != Subject::FilePart)?;
-    Some(EnforcedGraph::key(resource.id.0.kind.as_str(), subject))
-}
-
-/// The agent's answer to [`HostControlRequest::Enforced`].
-pub(super) fn enforced_graph(control: &AgentControlHandler) -> EnforcedGraph {
-    let index = control.records.index();
-    let graph = control.engine.graph();
-    let is_enforcing = !control.host.noop;
-    let vertices = control.snapshot_where(|it| is_enforcing && it.state.is_right() && it.reason.is_none()).vertices;
-    let enforced = vertices.iter().map(|vertex| &vertex.id).filter(|id| {
-        let is_noop = graph.number(id).is_none_or(|number| graph.vertices()[number].meta.noop);
-        !is_noop && !control.pauses.is_paused(id) && !is_command(&graph, id)
-    });
-    let own_graph = control.deploys.own_graph.lock().source.file().map(Into::into);
-    EnforcedGraph {
-        graph: own_graph.filter(|_| control.deploys.state().active().is_none()),
-        resources: enforced.map(|id| (id.to_string(), index.get(id).and_then(key_of))).collect(),
-    }
-}
 
 /// A resource that is OK for the agent, and that this run would change, is declared differently by the two.
 ///
 /// # Errors
 /// There is such a resource, or the agent may still roll back a change.
-pub(super) async fn refuse_conflicts(loaded: &LoadedGraph, settings: &RunSettings) -> Result<(), Failure> {
+pub(in crate::run) async fn refuse_conflicts(loaded: &LoadedGraph, settings: &RunSettings) -> Result<(), Failure> {
     let is_beside_agent = settings.state.directory() != settings.host_directory && !settings.options.noop;
     let Some(file) = settings.source.file().filter(|_| is_beside_agent) else { return Ok(()) };
     let agent = HostDirArgs {
@@ -74,13 +48,13 @@ pub(super) async fn refuse_conflicts(loaded: &LoadedGraph, settings: &RunSetting
         file.parent().filter(|it| file.ends_with(USUAL_GRAPH_FILE) && !it.as_os_str().is_empty()).unwrap_or(file);
     let site = quoted_if_needed(&Printable(&site.to_string_lossy()).to_string());
     let remedy = match enforced.graph {
+        Some(graph) if !enforced.is_service => format!("Edit the agent's graph, {}, instead", graph.display()),
         Some(_) => format!("To hand this site to the agent, run `mgmt apply {site} --agent` on the host"),
         None => format!("This host receives deploys, so run `mgmt deploy {site}`"),
     };
     let message =
         format!("nothing was changed: the agent manages {} differently, and would undo this apply", some_of(conflicts));
-    Err(Failure::new(Exit::Failed, message)
-        .with_hint(format!("{remedy}. For a temporary change, run `mgmt pause` first")))
+    Err(Failure::new(Exit::Failed, message).with_hint(remedy))
 }
 
 async fn conflicts(loaded: &LoadedGraph, enforced: &EnforcedGraph) -> Vec<String> {
@@ -91,7 +65,8 @@ async fn conflicts(loaded: &LoadedGraph, enforced: &EnforcedGraph) -> Vec<String
     let mut conflicts = Vec::new();
     for (number, resource) in index.resources.iter().enumerate() {
         let id = &resource.id.0;
-        let is_shared = names.contains(&id.to_string()) || key_of(resource).is_some_and(|key| names.contains(&key));
+        let is_shared =
+            names.contains(&id.to_string()) || resource.subject_key().is_some_and(|key| names.contains(&key));
         if is_shared
             && loaded.part.as_ref().is_none_or(|part| part.contains(id))
             && matches!(plan_vertex(graph, number).await, PlannedResult::WouldChange { noop: false, .. })

@@ -10,10 +10,10 @@ use mgmt_host::HostServices;
 use mgmt_site::assemble::GraphSite;
 use tokio::runtime::Runtime;
 
-use super::loading::{GraphCause, LoadedGraph, delay_before, invalid_graph, load_quietly, with_logged_problems};
-use super::whole_input::wait_for_writer;
+use super::{GraphCause, LoadedGraph, delay_before, invalid_graph, load_quietly, with_logged_problems};
 use crate::exchange::state::VersionedExports;
 use crate::prune::{Pruner, QUIET_SITE_NOTE};
+use crate::run::whole_input::wait_for_writer;
 use crate::settings::RunSettings;
 use crate::upgrade::UpgradeHold;
 
@@ -21,13 +21,13 @@ use crate::upgrade::UpgradeHold;
 const READS_MAX: usize = 20;
 
 /// What the first load needs besides the site.
-pub(super) struct FirstLoad<'a> {
-    pub(super) settings: &'a RunSettings,
-    pub(super) upgrade: &'a UpgradeHold,
-    pub(super) exports: &'a VersionedExports,
-    pub(super) pruner: &'a Pruner,
-    pub(super) host: &'a Arc<HostServices>,
-    pub(super) runtime: &'a Runtime,
+pub(in crate::run) struct FirstLoad<'a> {
+    pub(in crate::run) settings: &'a RunSettings,
+    pub(in crate::run) upgrade: &'a UpgradeHold,
+    pub(in crate::run) exports: &'a VersionedExports,
+    pub(in crate::run) pruner: &'a Pruner,
+    pub(in crate::run) host: &'a Arc<HostServices>,
+    pub(in crate::run) runtime: &'a Runtime,
 }
 
 impl FirstLoad<'_> {
@@ -35,7 +35,7 @@ impl FirstLoad<'_> {
     ///
     /// # Errors
     /// The graph is invalid, or a writer keeps one of its files open.
-    pub(super) fn load_when_complete(&self, site: &mut GraphSite) -> Result<LoadedGraph, Failure> {
+    pub(in crate::run) fn load_when_complete(&self, site: &mut GraphSite) -> Result<LoadedGraph, Failure> {
         let mut graph = self.load(site);
         let mut has_waited = false;
         for _ in 1..READS_MAX {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use super::files::paths_in;
-use super::watches::origins::process::ProcessStat;
+use crate::system::files::paths_in;
+use crate::system::watches::origins::process::ProcessStat;
 
 /// The programs that serve one SSH connection. OpenSSH 9.8 introduced the second name.
 const SSH_SERVERS: [&str; 3] = ["sshd", "sshd-session", "dropbear"];

@@ -69,26 +69,28 @@ pub(crate) fn requests(bench: &BenchRun) -> Vec<Figure> {
 pub(crate) fn applied_file(bench: &BenchRun) -> Vec<Figure> {
     const FILES: usize = 30;
     let start = |binary| {
-        let site = FileSite::new(bench, FILES, NO_LIMIT_LINE);
-        let directory = site.graph.parent().expect("it is in a directory");
+        let directory = bench.new_directory();
         let work = directory.join("work");
         let settings = directory.join("etc/agent.yaml");
-        let graph = fs::read_to_string(&site.graph).expect("it was just written");
-        let edited = format!("{graph}  - {{path: '{}', source: edited}}\n", text_of(&directory.join("edited")));
+        let resource = |number: usize| {
+            let contents = if number == 0 { "source: edited, meta: {limit: 1000, burst: 1000}" } else { "content: x" };
+            format!("  - {{path: '{}/{number}', {contents}}}\n", text_of(&directory))
+        };
+        let graph = format!("resources:\n  file:\n{}", (0..FILES).map(resource).collect::<String>());
         [&work, &directory.join("etc/graph.d")].iter().try_for_each(fs::create_dir_all).expect("space");
-        fs::write(work.join("graph.yaml"), edited).and_then(|()| fs::write(&settings, "")).expect("space");
-        (BenchAgent::start_with(binary, &["agent", "--config"], &settings), work, site)
+        fs::write(work.join("graph.yaml"), graph).and_then(|()| fs::write(&settings, "")).expect("space");
+        (BenchAgent::start_with(binary, &["agent", "--config"], &settings), work)
     };
     let agents: Vec<_> = bench.binaries.iter().map(start).collect();
     let mut edits = 0;
     let [applied, planned] = bench.two_cases(bench.size_for(40, 5), |at, case| {
-        let (agent, work, _) = &agents[at];
+        let (agent, work) = &agents[at];
         edits += 1;
         fs::write(work.join("edited"), format!("{edits}\n")).expect("space");
         let verb: &[&str] = if case == 0 { &["apply", "--agent", "--yes"] } else { &["plan"] };
         time_command(agent.command(&[verb, &[text_of(work)]].concat()))
     });
-    let what = format!("`apply --agent` that changes one of {} files", FILES + 1);
+    let what = format!("`apply --agent` that changes one of {FILES} files");
     vec![Figure::new(what, FigureUnit::Millis, &applied).beside_each("`mgmt plan`", &planned)]
 }
 

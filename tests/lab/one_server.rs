@@ -167,6 +167,14 @@ fn only_a_new_login_of_the_operator_keeps_a_change_to_access() {
     // Without a terminal, nobody could log in.
     server.edit("echo 'MaxAuthTries 5' >>sshd.conf");
     server.run_as("ops", &[], &format!("{APPLY} --rollback")).shows(0, &["no login was tested"]);
+
+    // A login proves nothing about a file that sshd has not read, however often the site is applied.
+    server.edit("echo 'MaxSessions 5' >>sshd.conf; sed -i '/svc.ssh/d' graph.yaml");
+    for _ in 0..2 {
+        server.run_as("ops", &[], APPLY).shows(0, &["Version 4 is active.", "(not loaded by svc[ssh])"]);
+    }
+    server.host.sh("systemctl restart ssh");
+    server.run_as("ops", &[], APPLY).shows(0, &["Version 4 is verified."]);
 }
 
 #[test]

@@ -130,7 +130,7 @@ impl ChangeDirectory {
         }
         for command in rollback.undo_commands {
             let result = Tool::new("sh").args(["-c", command]).within(UNDO_COMMAND_TIMEOUT).run_successfully().await;
-            problems.extend(result.err().map(|fault| format!("`{command}`: {fault}")));
+            problems.extend(result.err().map(|fault| format!("the `deploy.undo` command `{command}`: {fault}")));
         }
         let result = outcome.keep_unrestored(&point).and_then(|()| self.discard(rollback.restore_point));
         problems.extend(result.err().map(|error| format!("cannot discard {}: {error}", point.display())));

@@ -1,7 +1,7 @@
 //! Finds changed configuration files that verification cannot test, because their service was not reloaded.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mgmt_engine::Id;
 use mgmt_host::Machine;
@@ -9,6 +9,7 @@ use mgmt_host::system::accounts::sshd_config::{DROP_IN_DIRECTORY, MAIN_FILE};
 use mgmt_host::system::systemd::UNIT_DIRECTORY;
 use mgmt_mesh::messages::printable;
 use mgmt_resources::traits::Subject;
+use serde::{Deserialize, Serialize};
 
 use crate::service::index::{HostIndex, MemberUse};
 
@@ -23,25 +24,42 @@ fn is_sshd_config(path: &Path, members: Option<MemberUse>) -> bool {
 }
 
 /// A changed file that a running service reads only at its next reload or restart.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnloadedFile {
     pub file: String,
     /// The resource of that service, or `sshd` if the graph has none.
     pub reader: String,
+    /// The name of its unit, without the suffix.
+    service: String,
+    /// Identifies the run of the service that has not read the file.
+    invocation: Option<PathBuf>,
+}
+
+impl UnloadedFile {
+    fn new(file: String, reader: String, service: &str, machine: &Machine) -> Self {
+        Self { file, reader, service: service.to_owned(), invocation: invocation(service, machine) }
+    }
+
+    /// Whether the file is still unloaded after a later change. A reload outside of mgmt leaves no trace. Blocks.
+    pub fn outlasts(&self, changed: &BTreeSet<Id>, machine: &Machine) -> bool {
+        let is_refreshed = Id::parse(&self.reader).is_some_and(|reader| changed.contains(&reader));
+        !is_refreshed && self.invocation.is_some() && invocation(&self.service, machine) == self.invocation
+    }
 }
 
 /// Whether a service reads a file when it starts. `unit` is the text of its unit file, if that is an administrator's.
 fn is_read_at_start(path: &Path, service: &str, unit: &str) -> bool {
     let etc = Path::new("/etc");
     // A web server reads its password files for each request.
-    let is_password_file = path.file_name().is_some_and(|name| name.to_string_lossy().contains("passw"));
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let needs_no_reload = name.contains("passw") || name.starts_with("README");
     let is_in_own_directory = path.parent().is_some_and(|parent| parent.starts_with(etc.join(service)));
     let is_own_file = path.with_extension("") == etc.join(service) || path == etc.join("default").join(service);
     let unit_file = Path::new(UNIT_DIRECTORY).join(format!("{service}.service"));
     let is_unit_file = path == unit_file || path.starts_with(unit_file.with_extension("service.d"));
     let lines = unit.lines().filter(|line| line.starts_with("ExecStart=") || line.starts_with("EnvironmentFile="));
     let mut words = lines.flat_map(|line| line.split(['=', ' ', '"', '\'']));
-    (is_in_own_directory && !is_password_file)
+    (is_in_own_directory && !needs_no_reload)
         || is_own_file
         || is_unit_file
         || words.any(|word| Path::new(word.trim_start_matches('-')) == path)
@@ -57,24 +75,26 @@ pub fn unloaded_files(changed: &BTreeSet<Id>, index: &HostIndex, machine: &Machi
         let name = service.name.trim_end_matches(".service");
         if matches!(name, "ssh" | "sshd" | "ssh.socket") {
             sshd = sshd.filter(|other| changed.contains(*other)).or(Some(service));
-        } else if !changed.contains(service) && !files.is_empty() && is_running(name, machine) {
+        } else if !changed.contains(service) && !files.is_empty() && invocation(name, machine).is_some() {
             let unit = std::fs::read_to_string(machine.path(UNIT_DIRECTORY).join(format!("{name}.service")));
             let unit = unit.unwrap_or_default();
             let file = files.iter().find(|file| file.paths.iter().any(|path| is_read_at_start(path, name, &unit)));
             let file = file.filter(|_| !unit.contains("Type=oneshot"));
-            unloaded.extend(file.map(|file| UnloadedFile { file: file.id.0.to_string(), reader: service.to_string() }));
+            unloaded
+                .extend(file.map(|file| UnloadedFile::new(file.id.0.to_string(), service.to_string(), name, machine)));
         }
     }
     let file =
         unloaded_sshd_config(&Vec::from_iter(changed), index).filter(|_| sshd.is_none_or(|id| !changed.contains(id)));
     let reader = sshd.map_or_else(|| "sshd".to_owned(), Id::to_string);
-    unloaded.extend(file.map(|file| UnloadedFile { file, reader }));
+    let service = if invocation("ssh", machine).is_some() { "ssh" } else { "sshd" };
+    unloaded.extend(file.map(|file| UnloadedFile::new(file, reader, service, machine)));
     unloaded
 }
 
-/// systemd keeps this link while a service is active.
-fn is_running(service: &str, machine: &Machine) -> bool {
-    machine.path("/run/systemd/units").join(format!("invocation:{service}.service")).is_symlink()
+/// systemd keeps this link while a service is active, and gives it a new target at each start.
+fn invocation(service: &str, machine: &Machine) -> Option<PathBuf> {
+    machine.path("/run/systemd/units").join(format!("invocation:{service}.service")).read_link().ok()
 }
 
 /// The first of the changed resources that writes sshd's configuration, and notifies nothing.

@@ -25,6 +25,7 @@ use super::store::{ApplyStore, LeftSite, RESTORE_POINT, forget_missing_sites};
 use super::terms::ApplyTerms;
 use super::version::{ApplyOutcome, SiteVersion, VersionResult};
 use crate::change::machine::{ChangeMachine, ChangeStage, FailureDecision, HostStep, restart_failure};
+use crate::change::unloaded_files::UnloadedFile;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::run_result::RunResult;
 use crate::service::pauses::{BootMoment, PauseFile};
@@ -62,6 +63,8 @@ pub(crate) struct ApplyFindings {
     /// The health check that failed in the latest round.
     pub(crate) failed_check: Option<String>,
     pub(crate) unverified: Vec<String>,
+    /// `None` unless the apply got as far as finding out.
+    pub(crate) unloaded: Option<Vec<UnloadedFile>>,
     pub(crate) not_undone: Vec<String>,
 }
 
@@ -271,6 +274,9 @@ impl LocalApplies {
             kept: (left == LeftSite::Stays).then(|| open.staged.clone()),
         };
         history.last = Some(outcome.clone());
+        if let Some(unloaded) = findings.unloaded {
+            history.unloaded = unloaded;
+        }
         self.finish(history, &open, &left);
         Some(outcome)
     }

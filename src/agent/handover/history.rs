@@ -4,10 +4,12 @@
 
 use std::path::Path;
 
+use mgmt_mesh::messages::abridged;
 use serde::{Deserialize, Serialize};
 
 use super::open_apply::OpenApply;
 use super::version::{ApplyOutcome, SiteVersion, VersionResult};
+use crate::change::unloaded_files::UnloadedFile;
 
 /// How many earlier sites stay on the disk.
 const KEPT_SITES_MAX: usize = 3;
@@ -24,6 +26,9 @@ pub struct ApplyHistory {
     pub serial: u64,
     pub open: Option<OpenApply>,
     pub last: Option<ApplyOutcome>,
+    /// The files that kept applies changed, and that their services have not read since.
+    #[serde(default)]
+    pub unloaded: Vec<UnloadedFile>,
 }
 
 impl ApplyHistory {
@@ -46,7 +51,7 @@ impl ApplyHistory {
     /// Says so if the latest apply was rolled back, because its command may have lost the connection by then.
     pub fn rollback_note(&self) -> Option<String> {
         let last = self.last.as_ref().filter(|last| last.result == VersionResult::RolledBack && self.open.is_none())?;
-        let reason = last.reason.as_deref().unwrap_or_default();
+        let reason = abridged(last.reason.as_deref().unwrap_or_default());
         Some(format!("the latest apply, of version {}, was rolled back: {reason}", last.version))
     }
 

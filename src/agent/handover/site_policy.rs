@@ -27,6 +27,8 @@ pub(crate) struct HealthCheck {
 pub(crate) struct SitePolicy {
     /// Those of this host.
     pub(crate) checks: Vec<HealthCheck>,
+    /// Whether the operator turned off checks that the site has.
+    pub(crate) has_skipped_checks: bool,
     pub(crate) undo: Vec<String>,
     pub(crate) limit: Duration,
 }
@@ -47,7 +49,12 @@ impl SitePolicy {
                 checks.push(HealthCheck { command: check.cmd, before: check.before, is_excused: false });
             }
         }
-        Ok(Self { checks, undo: settings.undo.unwrap_or_default(), limit: settings.limit.unwrap_or(DEFAULT_LIMIT) })
+        Ok(Self {
+            checks,
+            has_skipped_checks: false,
+            undo: settings.undo.unwrap_or_default(),
+            limit: settings.limit.unwrap_or(DEFAULT_LIMIT),
+        })
     }
 
     pub(crate) fn has_check(&self, command: &str) -> bool {

@@ -168,7 +168,7 @@
 - name: sshd listens only on loopback
   edit: |-
     echo ListenAddress 127.0.0.1 >>sshd.conf
-  ends: rolled-back
+  ends: refused
   says: "only on the loopback interface"
 - name: a misspelled sshd option without notify
   edit: |-

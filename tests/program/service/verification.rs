@@ -87,7 +87,7 @@ fn a_failed_resource_rolls_back_unless_it_was_already_failing() {
 #[test]
 fn a_check_that_failed_beforehand_fails_the_apply_without_a_rollback() {
     let (host, _agent) = host_with_mistake();
-    assert_has(&host.ok("apply work --agent --no-checks"), &["Version 2 is verified."]);
+    assert_has(&host.ok("apply work --agent --no-checks"), &["Not verified: the health checks (skipped)."]);
     host.write("work/app.conf", "still bad\n");
     assert_has(&host.ends(1, "apply work --agent --rollback").out, &["already failed before", "Version 3 failed"]);
     assert_eq!(host.read("out/app"), "still bad\n");

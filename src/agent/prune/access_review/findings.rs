@@ -128,11 +128,10 @@ impl AccessComparison<'_> {
         )))
     }
 
-    /// The operator may connect through a tunnel.
     fn moved_to_loopback(&self) -> Option<Finding> {
         let text = "sshd would listen only on the loopback interface, so no other machine could log in directly";
         (self.after.listens_only_on_loopback && !self.before.listens_only_on_loopback)
-            .then(|| Finding::Warning(text.to_owned()))
+            .then(|| Finding::Lockout(text.to_owned()))
     }
 
     fn moved_port(&self) -> Option<Finding> {

@@ -71,7 +71,7 @@ async fn read_policy(control: &AgentControlHandler, order: &ApplyOrder) -> Resul
     let read = |graph: &Path| block_in_place(|| SitePolicy::read(graph, &control.hostname, &labels));
     let mut policy = read(&order.copy.join(&order.offer.graph))?;
     if !order.terms.runs_checks {
-        policy.checks.clear();
+        policy.has_skipped_checks = !std::mem::take(&mut policy.checks).is_empty();
     }
     for check in policy.checks.iter_mut().filter(|check| check.before) {
         check.is_excused = run_check(&check.command).await.is_err();

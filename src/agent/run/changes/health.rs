@@ -62,7 +62,7 @@ pub(super) fn applied_health(
             }
         } else if facts.lasting_state() == VertexState::Contested {
             facts.state = VertexState::Failed;
-            facts.text = Some(format!("{}: something keeps undoing its repair", state_label("contested")));
+            facts.text = Some("something keeps undoing its repair".to_owned());
         }
         if !failed_units.contains_key(&vertex.id) {
             resources.push(facts);

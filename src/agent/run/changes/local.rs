@@ -22,7 +22,7 @@ use crate::change::machine::{
     VerificationSample,
 };
 use crate::change::notes::{LoginState, VerificationNotes};
-use crate::change::unloaded_files::unloaded_files;
+use crate::change::unloaded_files::{UnloadedFile, unloaded_files};
 use crate::change::verification::{CHECK_PATIENCE, ResourceHealth, VerificationPolicy};
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::handover::applies::{ApplyFindings, LocalApplies};
@@ -47,8 +47,6 @@ pub(super) struct LocalChange {
     declared: BTreeSet<Id>,
     notes: VerificationNotes,
     findings: ApplyFindings,
-    /// The changed files that their services have not read yet.
-    unloaded: Vec<String>,
     /// Until when a check that already failed before the change may start to pass.
     excused_until: Option<Instant>,
     /// A settings or binary problem that the agent had before the change.
@@ -64,7 +62,6 @@ impl LocalChange {
             declared,
             notes: VerificationNotes { login, ..VerificationNotes::default() },
             findings: ApplyFindings::default(),
-            unloaded: Vec::new(),
             excused_until: None,
             program_problem: control.warnings.lock().get("program").cloned(),
         }
@@ -131,7 +128,6 @@ impl LocalChange {
         let mut idle_looks = 0;
         let mut has_settled_ledger = false;
         loop {
-            sleep(IDLE_POLL_INTERVAL).await;
             let given_up = control.records.change_log.failed_units(&open.ignored);
             idle_looks = if control.has_work(&given_up) { 0 } else { idle_looks + 1 };
             if let Some(reason) = self.operator_objection() {
@@ -149,6 +145,7 @@ impl LocalChange {
                 let cause = if working.is_empty() { working } else { format!(", and {working} had not finished") };
                 return Err(format!("the site was still being applied after {limit}{cause}"));
             }
+            sleep(IDLE_POLL_INTERVAL).await;
         }
     }
 
@@ -177,8 +174,7 @@ impl LocalChange {
         let remaining = control.health().resources.into_iter().filter(is_existing_problem);
         let remaining: BTreeSet<_> = remaining.map(|resource| resource.name).collect();
         log.start_soak(&open.ignored);
-        let unloaded = block_in_place(|| unloaded_files(&changed, &index, &control.host.machine));
-        self.unloaded = unloaded.iter().map(|it| format!("{} (not loaded by {})", it.file, it.reader)).collect();
+        self.findings.unloaded = Some(block_in_place(|| self.unloaded_files(&changed)));
         let update = |open: &mut OpenApply| {
             open.ignored.retain(|name| remaining.contains(name));
             open.applied.get_or_insert_with(BootMoment::now);
@@ -190,6 +186,17 @@ impl LocalChange {
         } else {
             control.applies.update_in_memory(update)
         }
+    }
+
+    /// Those of this apply, and those of earlier ones that are still unloaded. Blocks.
+    fn unloaded_files(&self, changed: &BTreeSet<Id>) -> Vec<UnloadedFile> {
+        let control = &self.host.0;
+        let machine = &control.host.machine;
+        let mut unloaded = unloaded_files(changed, &control.records.index(), machine);
+        let mut earlier = control.applies.history().unloaded;
+        earlier.retain(|old| old.outlasts(changed, machine) && unloaded.iter().all(|new| new.reader != old.reader));
+        unloaded.append(&mut earlier);
+        unloaded
     }
 
     fn open_change(&self, open: &OpenApply) -> OpenChange {
@@ -224,7 +231,13 @@ impl LocalChange {
             Transition::Pass(_) => {
                 self.take_report();
                 self.findings.reason = self.findings.reason.take().or_else(|| self.held_back_corrections());
-                self.findings.unverified.append(&mut self.unloaded);
+                let unloaded = self.findings.unloaded.iter().flatten();
+                self.findings
+                    .unverified
+                    .extend(unloaded.map(|it| format!("{} (not loaded by {})", it.file, it.reader)));
+                if applies.open_apply().is_some_and(|open| open.policy.has_skipped_checks) {
+                    self.findings.unverified.push("the health checks (skipped)".to_owned());
+                }
                 let result = if self.findings.failed_check.is_some() {
                     VersionResult::Failed
                 } else if self.findings.unverified.is_empty() && self.findings.reason.is_none() {

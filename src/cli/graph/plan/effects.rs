@@ -38,9 +38,9 @@ impl PlannedEffects {
 
 /// A mistake in a file that nothing loads would pass verification, and strike at the next restart.
 pub(super) fn unloaded_warnings(changing: &[&Id], index: &HostIndex, host: &HostServices) -> Vec<String> {
-    let warning = |UnloadedFile { file, reader }| {
+    let warning = |UnloadedFile { file, reader, .. }| {
         format!(
-            "{file} does not notify {reader}, so its change takes effect only at the next restart, unverified. Add `notify`"
+            "{file} does not notify {reader}, so its change takes effect only at the next restart, unverified. Add `notify` before you apply it"
         )
     };
     unloaded_files(&changing.iter().copied().cloned().collect(), index, &host.machine)

@@ -214,6 +214,7 @@ impl AgentControlHandler {
             exchange: self.exchange_report.status(),
             deploy: self.deploys.status(),
             site,
+            last_rollback: self.applies.rollback_note(),
             converged: snapshot.converged && !self.awaits_graph(),
             waiting_for_values: self.exchange_report.graph_exchange().waiting.len() as u64,
             in_desired_state: snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),

@@ -39,6 +39,9 @@ pub struct AgentStatus {
     /// `None` unless the agent runs a site that `mgmt apply --agent` installed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<SiteStatus>,
+    /// Why the latest `mgmt apply --agent` was rolled back, if it was. The host is healthy, so this is no note for monitoring.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_rollback: Option<String>,
     /// The engine has nothing left to do. Resources may have failed.
     pub converged: bool,
     /// The number of resources that wait for a value of another host.

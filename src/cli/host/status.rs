@@ -97,6 +97,7 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
         )),
     ];
     lines.extend(status.site.iter().map(|site| style.fold(&Escaped(&status_line(site)).to_string())));
+    lines.extend(status.last_rollback.iter().map(|text| style.fold(&Escaped(text).to_string())));
     lines.extend(health_lines(status, style));
     let deploy = status.deploy.iter().flat_map(crate::cli::deploy::obey::status_lines);
     lines.extend(deploy.map(|line| style.fold(&Escaped(&line).to_string())));

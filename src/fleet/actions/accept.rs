@@ -73,7 +73,15 @@ pub fn run_confirm(
     let mut records = report(&mut hosts, lists, &confirmed, console)?;
     if targets.is_empty() {
         let choice = PruneChoice { patterns: Vec::new(), keep: false, yes: false };
-        for (host, answer) in prune_dialog::run(&mut hosts, &choice, console)?.0 {
+        let answers = match prune_dialog::run(&mut hosts, &choice, console) {
+            // Pruning needs the `order` permission, which a key for deploys may lack.
+            Err(failure) if failure.exit == Exit::NotAllowed => {
+                console.note(&format!("note: remnants are not listed: {failure}"));
+                BTreeMap::new()
+            }
+            result => result?.0,
+        };
+        for (host, answer) in answers {
             records.entry(host).and_modify(|record| record.pruning = Some(answer));
         }
     }

@@ -142,7 +142,9 @@ fn the_advice_for_held_removals_works_with_the_keys_of_a_deploy() {
     ci.run("on web1 -- recheck").shows(77, &["must sign"]);
     anna.run("on web1 -- resume conf --accept").shows(64, &["absolute path"]);
     assert!(!is_purged(&fleet, "web1"));
-    ci.run("on * -- confirm").shows(0, &["would remove 1000 files", "nothing was confirmed", "no remnants"]);
+    ci.run("on * -- confirm")
+        .shows(0, &["would remove 1000 files", "nothing was confirmed", "remnants are not listed"]);
+    anna.run("on * -- confirm").shows(0, &["nothing was confirmed", "no remnants"]);
     ci.run("on * -- confirm --yes").expect_code(64);
     assert!(!is_purged(&fleet, "web1"));
     let texts = ["lb1: no held changes", "more\n  file[conf] would remove 1000 files", "web1: accepted: file[conf]"];

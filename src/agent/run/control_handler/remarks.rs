@@ -124,7 +124,6 @@ impl AgentControlHandler {
         notes.extend(self.guards.objections(&self.engine).notes);
         notes.extend(self.awaits_quiet_site.lock().then(|| crate::prune::QUIET_SITE_NOTE.to_owned()));
         notes.extend(self.remnants().notes());
-        notes.extend(self.applies.rollback_note());
         notes.extend(self.polled_note());
         let etcd = self.etcd_listener.lock().clone();
         notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));

@@ -422,11 +422,16 @@ impl Agent {
     }
 
     fn open_new_graph_window(&self, difference: &GraphDiff) {
-        let graph = self.engine.graph();
         let records = &self.control.records;
+        let is_switching = records.is_switching.load(std::sync::atomic::Ordering::Relaxed);
+        // `mgmt recheck` loads the same graph again, and what it finds is drift.
+        if !is_switching && difference.kept() == difference.vertices.len() {
+            return;
+        }
+        let graph = self.engine.graph();
         let mut expected = self.site_watch.sources.readers();
         // A switch pauses the graph, and the engine forgets meanwhile why it checked a resource.
-        if records.is_switching.load(std::sync::atomic::Ordering::Relaxed) {
+        if is_switching {
             let vertices = graph.vertices().iter().zip(&difference.vertices);
             let changed = vertices.filter(|(_, diff)| !matches!(diff, VertexDiff::Kept(_)));
             expected.extend(changed.map(|(vertex, _)| vertex.id.clone()));

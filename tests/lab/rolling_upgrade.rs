@@ -316,7 +316,7 @@ fn check_host_actions(release: &EarlierRelease, anna: &SiteOperator, upgraded: &
     if release.version >= VERSION_0_3 {
         for operator in [anna, &through(upgraded), &through("p1")] {
             operator.run("on p4,p5 -- recheck").shows(0, &["p4", "p5"]);
-            operator.run("on p4,p5 -- resume --accept").shows(1, &["nothing to confirm: no held removal"]);
+            operator.run("on p4,p5 -- resume --accept").shows(1, &["no held removal matches"]);
         }
         // Only an admin forwards these.
         for operator in [anna, &through("p1")] {
@@ -326,7 +326,7 @@ fn check_host_actions(release: &EarlierRelease, anna: &SiteOperator, upgraded: &
     } else {
         let too_old = "p5: refused: the host's mgmt is too old for this request";
         through(upgraded).run("on p4,p5 -- recheck").shows(1, &["p4: ", too_old]);
-        through(upgraded).run("on p4,p5 -- resume --accept").shows(1, &["p4: nothing to confirm", too_old]);
+        through(upgraded).run("on p4,p5 -- resume --accept").shows(1, &["p4: no held changes", too_old]);
         through(upgraded).run("on p5 -- events").shows(1, &[too_old]);
         through("p1").run("on p4 -- who file[it]").shows(76, &["cannot forward the request", "too old", "--via"]);
     }

@@ -259,4 +259,11 @@ one",
     assert_eq!(causes, ["reload"; 3], "{events}");
     host.shell("rm out/copy");
     host.wait_for_output("events --last 1", "(drift");
+    // A write through another link raises no event, so only the recheck finds it.
+    host.shell("ln out/app link");
+    host.ok("recheck");
+    host.shell("echo hidden >>link");
+    host.ok("recheck");
+    let event = host.json("events --last 1");
+    assert!(event["resource"].as_str().unwrap().ends_with("out/app]") && event["cause"] != "reload", "{event}");
 }

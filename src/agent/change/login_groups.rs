@@ -64,7 +64,9 @@ impl LoginGroups {
                 Err(fault) => problems.push(format!("{account}'s membership in {group}: {fault}")),
             }
         }
-        if let Some(shell) = self.shell.as_ref().filter(|_| self.shell != now.shell) {
+        if let Some(shell) = &self.shell
+            && self.shell != now.shell
+        {
             let command =
                 AccountCommand::new("usermod").arg("-s").arg(shell.to_string_lossy().as_ref()).arg("--").arg(account);
             if let Err(fault) = accounts.run_command(&command, &StopSignal::never(), Ok).await {

@@ -105,7 +105,8 @@ pub struct Unverified {
 
 impl<'n> FromIterator<&'n String> for Unverified {
     fn from_iter<I: IntoIterator<Item = &'n String>>(all: I) -> Self {
-        let (mut unverified, mut bytes) = (Self::default(), 0);
+        let mut unverified = Self::default();
+        let mut bytes = 0;
         for name in all {
             if bytes < UNVERIFIED_BYTES_MAX {
                 unverified.names.push(mgmt_mesh::messages::printable(name));

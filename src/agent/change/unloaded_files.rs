@@ -78,14 +78,18 @@ pub fn unloaded_files(changed: &BTreeSet<Id>, index: &HostIndex, machine: &Machi
         } else if !changed.contains(service) && !files.is_empty() && invocation(name, machine).is_some() {
             let unit = std::fs::read_to_string(machine.path(UNIT_DIRECTORY).join(format!("{name}.service")));
             let unit = unit.unwrap_or_default();
+            if unit.contains("Type=oneshot") {
+                continue;
+            }
             let file = files.iter().find(|file| file.paths.iter().any(|path| is_read_at_start(path, name, &unit)));
-            let file = file.filter(|_| !unit.contains("Type=oneshot"));
             unloaded
                 .extend(file.map(|file| UnloadedFile::new(file.id.0.to_string(), service.to_string(), name, machine)));
         }
     }
-    let file =
-        unloaded_sshd_config(&Vec::from_iter(changed), index).filter(|_| sshd.is_none_or(|id| !changed.contains(id)));
+    if sshd.is_some_and(|id| changed.contains(id)) {
+        return unloaded;
+    }
+    let file = unloaded_sshd_config(&Vec::from_iter(changed), index);
     let reader = sshd.map_or_else(|| "sshd".to_owned(), Id::to_string);
     let service = if invocation("ssh", machine).is_some() { "ssh" } else { "sshd" };
     unloaded.extend(file.map(|file| UnloadedFile::new(file, reader, service, machine)));

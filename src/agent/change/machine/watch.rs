@@ -106,7 +106,9 @@ impl VerificationWatch {
             return with_notes(notes, change, sample_after(SUSPENDED_DELAY));
         };
         let login = matches!(notes.login, Some(LoginState::Expected | LoginState::Due)).then_some(sample.login);
-        if let Some(LoginVerdict::Lost(why)) = login.as_ref().filter(|_| self.verification.is_settled()) {
+        if let Some(LoginVerdict::Lost(why)) = &login
+            && self.verification.is_settled()
+        {
             notes.login = Some(LoginState::Lost);
             return with_notes(notes, change, self.end_with(Transition::LoseLogin(why.clone())));
         }

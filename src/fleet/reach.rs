@@ -67,6 +67,19 @@ impl AgentReach {
         Self::choose(via, host_dir, site, subject)?.of_site(site, subject)
     }
 
+    /// An agent for each site that `mgmt enroll` has remembered, by the site's name. No connection is made yet.
+    pub fn of_known_sites(via: &ViaArgs) -> Result<Vec<(String, Self)>, Failure> {
+        let password = SudoPassword::new(via.sudo_password_file.clone());
+        let mut agents = Vec::new();
+        for site in KnownMesh::sites()? {
+            if let Some(mesh) = KnownMesh::load(&site)?.filter(|mesh| !mesh.has_ended) {
+                let agent = RelayedAgent::remembered(&site, &mesh, password.clone());
+                agents.push((site, Self::Remote(Arc::new(agent))));
+            }
+        }
+        Ok(agents)
+    }
+
     /// The agent whose mesh gets the keys of a site that was just created. It may serve other sites too.
     pub(crate) fn for_new_site(via: &ViaArgs, host_dir: &HostDirArgs, site: &str) -> Result<Self, Failure> {
         Self::choose(via, host_dir, Some(site), Subject::SignedTexts)

@@ -323,7 +323,7 @@ pub struct RecipientArgs {
     /// Skip hosts that do not respond; they cannot decrypt the secret until the next rekey
     #[arg(long)]
     pub skip_silent: bool,
-    /// Continue even if this overwrites a secret file, makes the graph invalid, or removes your own access
+    /// Overwrite a secret file, make the graph invalid, or remove your own access; in rekey and edit, also another site's
     #[arg(long)]
     pub force: bool,
     /// The hosts.

@@ -79,8 +79,8 @@ impl FleetReview {
             let keys: Vec<_> = host_keys.into_iter().map(|(_, key)| key).chain(operators.iter().cloned()).collect();
             if let (others @ 1.., true) = (header.others(&keys), are_all_known) {
                 warnings.push(format!(
-                    "{} is still encrypted for {} that no current host or operator owns: run `mgmt secret rekey`, and \
-                     rotate the secret",
+                    "{} is still encrypted for {} that no current host or operator owns: run `mgmt secret rekey`. If \
+                     that drops a key, rotate the secret. The keys of other known sites stay",
                     shown(file),
                     counted(others as u64, "key")
                 ));

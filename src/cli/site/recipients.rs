@@ -1,5 +1,6 @@
 //! Finds the recipients of the secrets of a graph: the hosts whose layers name them, and the operators.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use mgmt_site::secrets::DraftSecret;
 use mgmt_site::secrets::{SecretHeader, SecretRecipient};
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, is_graph_directory, is_graph_member, list_directory};
 
+use super::other_sites::{OtherSites, OtherSitesKeys, host_key};
 use crate::cli::args::RecipientArgs;
 use crate::cli::graph::fleet::{OpenedSite, SiteReader, load_fleet, single_host};
 use crate::cli::graph::operators::{OPERATORS_FILE, read_operators};
@@ -27,13 +29,13 @@ const NAMED_HOSTS_MAX: usize = 20;
 const OTHER_HOSTS_REMEDY: &str = "specify the other hosts with --ssh HOSTS or --mesh FILE";
 
 /// The secrets of one graph.
-pub(super) struct SiteSecrets {
+pub(super) struct SiteSecrets<'a> {
+    args: &'a RecipientArgs,
+    /// They are asked only if a secret would lose a key.
+    other_sites: OnceCell<Result<OtherSites, Failure>>,
     site: OpenedSite,
     mesh: Arc<MeshValues>,
     fleet: Fleet,
-    skips_silent: bool,
-    /// Whether the hosts come from a file. One that is written by hand usually has no keys.
-    is_mock_mesh: bool,
     /// Whether this host counts as the only one just because no others are known.
     assumes_single_host: bool,
     pub(super) operators: Vec<SecretRecipient>,
@@ -53,6 +55,10 @@ pub(super) struct SecretAudience {
 pub(super) fn real_path(path: &Path) -> PathBuf {
     use mgmt_host::system::paths::{RealPaths, normalize_path};
     RealPaths::default().of_target(&normalize_path(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
+}
+
+fn read_version(path: &Path) -> Result<Vec<u8>, Failure> {
+    document::read(path).map_err(|problem| Failure::new(Exit::Graph, problem.line(&path.to_string_lossy())))
 }
 
 /// The graph in the nearest directory at or above `path`. The file of a module does not count.
@@ -82,8 +88,8 @@ pub(super) fn find_graph(path: &Path) -> Result<PathBuf, Failure> {
     })
 }
 
-impl SiteSecrets {
-    pub(super) fn read(graph: &Path, reader: &SiteReader, args: &RecipientArgs) -> Result<Self, Failure> {
+impl<'a> SiteSecrets<'a> {
+    pub(super) fn read(graph: &Path, reader: &SiteReader, args: &'a RecipientArgs) -> Result<Self, Failure> {
         let (mut fleet, local_facts) = (Fleet::default(), HostFacts::collect(&reader.options.facts).to_json());
         let mut assumes_single_host = false;
         if args.local {
@@ -137,8 +143,8 @@ impl SiteSecrets {
             site,
             mesh,
             fleet,
-            skips_silent: args.skip_silent,
-            is_mock_mesh: args.fleet.mesh.is_some(),
+            args,
+            other_sites: OnceCell::new(),
             assumes_single_host,
             operators,
             hosts,
@@ -170,7 +176,7 @@ impl SiteSecrets {
         Vec::new()
     }
 
-    pub(super) fn audience(&self, secret: &Path) -> Result<SecretAudience, Failure> {
+    pub(super) fn audience(&self, secret: &Path, other_sites: OtherSitesKeys) -> Result<SecretAudience, Failure> {
         let (mut keys, mut names, shown) = (self.operators.clone(), Vec::new(), secret.display());
         let hosts = self.hosts.get(&real_path(secret)).map_or(&[][..], Vec::as_slice);
         if hosts.is_empty() {
@@ -181,9 +187,9 @@ impl SiteSecrets {
             );
         }
         for host in hosts {
-            let key = self.fleet.hosts[host]["ssh_host_keys"]["ed25519"].as_str().and_then(SecretRecipient::parse);
+            let key = host_key(&self.fleet.hosts[host]);
             match (self.fleet.silent.get(host).map(|why| Printable(why)), key) {
-                (Some(why), _) if !self.skips_silent => {
+                (Some(why), _) if !self.args.skip_silent => {
                     let message = format!(
                         "{shown} is unchanged: {host} needs this secret, but the host's key is unknown \
                          ({why}). Try again, or use --mesh FILE or --skip-silent"
@@ -194,7 +200,8 @@ impl SiteSecrets {
                     keys.push(key);
                     names.push(host.clone());
                 }
-                (None, None) if self.is_mock_mesh => print_message(format_args!(
+                // A file that is written by hand usually has no keys.
+                (None, None) if self.args.fleet.mesh.is_some() => print_message(format_args!(
                     "note: {host} cannot decrypt {shown} yet, because the --mesh file lists no SSH host key for it. \
                      Run `mgmt secret rekey` once the host is enrolled\n"
                 )),
@@ -218,10 +225,48 @@ impl SiteSecrets {
             names = vec![counted(names.len() as u64, "host")];
         }
         names.push(counted(self.operators.len() as u64, "operator"));
+        let mut audience = SecretAudience { keys, description: names.join(", ") };
         if secret.exists() {
-            self.check_no_host_loses(secret, secret, &keys)?;
+            self.keep_other_sites(secret, other_sites, &mut audience)?;
+            self.check_no_host_loses(secret, secret, &audience.keys)?;
         }
-        Ok(SecretAudience { keys, description: names.join(", ") })
+        Ok(audience)
+    }
+
+    /// Keeps the hosts of other sites that can decrypt a secret. Counts the keys that it loses.
+    fn keep_other_sites(
+        &self,
+        secret: &Path,
+        wanted: OtherSitesKeys,
+        audience: &mut SecretAudience,
+    ) -> Result<(), Failure> {
+        // No key opens a damaged file.
+        let Ok(header) = SecretHeader::read(&read_version(secret)?) else { return Ok(()) };
+        if header.others(&audience.keys) > 0 && wanted == OtherSitesKeys::Keep {
+            let others = self.other_sites.get_or_init(|| OtherSites::ask(self.args, &self.fleet));
+            let others = others.as_ref().map_err(Clone::clone)?;
+            for (site, keys) in &others.keys {
+                let kept: Vec<_> = keys.iter().filter(|key| !header.lacks(key)).cloned().collect();
+                if !kept.is_empty() {
+                    audience.description += &format!(", {} of the site {site}", counted(kept.len() as u64, "host"));
+                    audience.keys.extend(kept);
+                }
+            }
+            if let (lost @ 1.., Some(gap)) = (header.others(&audience.keys), others.gaps.first()) {
+                let message = format!(
+                    "{}: unchanged, because it would lose {}, possibly of another site's host ({}). Try again, or drop \
+                     the keys of all other sites with `mgmt secret rekey --force`",
+                    secret.display(),
+                    counted(lost as u64, "key"),
+                    Printable(gap)
+                );
+                return Err(Failure::new(Exit::TryAgain, message));
+            }
+        }
+        if let lost @ 1.. = header.others(&audience.keys) {
+            audience.description += &format!("; dropped {}", counted(lost as u64, "key"));
+        }
+        Ok(())
     }
 
     /// Refuses to drop a key from a version of a secret, unless the user has said which hosts there are.
@@ -234,8 +279,7 @@ impl SiteSecrets {
         if !self.assumes_single_host {
             return Ok(());
         }
-        let bytes = document::read(version)
-            .map_err(|problem| Failure::new(Exit::Graph, problem.line(&version.to_string_lossy())))?;
+        let bytes = read_version(version)?;
         // No key opens a damaged file.
         let Ok(lost @ 1..) = SecretHeader::read(&bytes).map(|header| header.others(keys)) else { return Ok(()) };
         let message = format!(

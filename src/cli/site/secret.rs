@@ -11,6 +11,7 @@ use mgmt_site::document::{self, YamlNode, YamlValue};
 use mgmt_site::secrets::merge::merge_values;
 use mgmt_site::secrets::{self, OperatorIdentities, SecretError, SecretHeader, is_secret_file};
 
+use super::other_sites::OtherSitesKeys;
 use super::recipients::{SecretAudience, SiteSecrets, find_graph, real_path};
 use crate::cli::args::{FactArgs, RecipientArgs, SecretCommand};
 use crate::cli::graph::fleet::{SiteReader, read_identities};
@@ -101,7 +102,7 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Whether a secret is one text, such as a key, and no value file. The layer that reads it tells best.
-fn is_whole(site: &SiteSecrets, file: &Path) -> bool {
+fn is_whole(site: &SiteSecrets<'_>, file: &Path) -> bool {
     let ending = file.with_extension("").extension().unwrap_or_default().to_ascii_lowercase();
     let is_named = site.hosts.contains_key(&real_path(file));
     site.whole_files.contains(&real_path(file))
@@ -109,7 +110,7 @@ fn is_whole(site: &SiteSecrets, file: &Path) -> bool {
 }
 
 /// The names of the values in a secret.
-fn names(site: &SiteSecrets, file: &Path, plain: &[u8]) -> Result<Option<Vec<String>>, String> {
+fn names(site: &SiteSecrets<'_>, file: &Path, plain: &[u8]) -> Result<Option<Vec<String>>, String> {
     // No line of a key may get into the header, even if it reads as YAML.
     if is_whole(site, file) {
         Ok(None)
@@ -140,7 +141,7 @@ impl<'a> SecretTool<'a> {
     }
 
     /// Why the hosts could not use this text in place of the one before.
-    fn check(&self, site: &mut SiteSecrets, file: &Path, before: &[u8], plain: &[u8]) -> Result<(), String> {
+    fn check(&self, site: &mut SiteSecrets<'_>, file: &Path, before: &[u8], plain: &[u8]) -> Result<(), String> {
         names(site, file, plain)?;
         if is_whole(site, file) && std::str::from_utf8(plain).is_err() {
             return Err("not valid UTF-8: encode binary data as base64".to_owned());
@@ -195,7 +196,7 @@ impl<'a> SecretTool<'a> {
         }
     }
 
-    fn site_of(&self, file: &Path) -> Result<SiteSecrets, Failure> {
+    fn site_of(&self, file: &Path) -> Result<SiteSecrets<'a>, Failure> {
         SiteSecrets::read(&self.args.graph.clone().map_or_else(|| find_graph(file), Ok)?, &self.reader, self.args)
     }
 
@@ -208,7 +209,7 @@ impl<'a> SecretTool<'a> {
             ));
         }
         let mut site = self.site_of(file)?;
-        let audience = site.audience(file)?;
+        let audience = site.audience(file, OtherSitesKeys::of(self.args))?;
         let stored = || file.exists().then(|| read(file)).transpose();
         let before = stored()?;
         let old = before.as_ref().map(|bytes| self.keys.decrypt(file, bytes)).transpose()?;
@@ -253,7 +254,8 @@ impl<'a> SecretTool<'a> {
             return Err(failure(Exit::CannotCreate, &secret, format_args!("already exists: {remedy}")));
         }
         self.check(&mut site, &secret, b"", &plain).map_err(|why| failure(Exit::Graph, file, why))?;
-        self.write(&site, (&secret, &secret), &plain, &site.audience(&secret)?)?;
+        // Here --force only overwrites the file.
+        self.write(&site, (&secret, &secret), &plain, &site.audience(&secret, OtherSitesKeys::Keep)?)?;
         // Without a key of an operator, the plain file is the only copy that its author can read.
         if keep || site.operators.is_empty() {
             return print::text(&format!("{}: kept; do not commit it\n", file.display()), self.out);
@@ -289,7 +291,7 @@ impl<'a> SecretTool<'a> {
         // No file is written before all can be.
         let mut opened = Vec::new();
         for file in files {
-            let (audience, bytes) = (site.audience(&file)?, read(&file)?);
+            let (audience, bytes) = (site.audience(&file, OtherSitesKeys::of(self.args))?, read(&file)?);
             let plain = self.keys.decrypt(&file, &bytes)?;
             if SecretHeader::read(&bytes)
                 .is_ok_and(|header| header.is_exactly_for(&audience.keys, !is_whole(&site, &file)))
@@ -328,7 +330,7 @@ impl<'a> SecretTool<'a> {
             );
             failure(Exit::Failed, file, format_args!("both sides changed {what}: {remedy}"))
         })?;
-        let audience = site.audience(file)?;
+        let audience = site.audience(file, OtherSitesKeys::of(self.args))?;
         versions[1..].iter().try_for_each(|version| site.check_no_host_loses(file, version, &audience.keys))?;
         self.check_access(file, &audience)?;
         self.write(&site, (file, versions[1]), merged.as_bytes(), &audience)
@@ -337,7 +339,7 @@ impl<'a> SecretTool<'a> {
     /// Writes the secret that the site knows as `file` to `target`.
     fn write(
         &mut self,
-        site: &SiteSecrets,
+        site: &SiteSecrets<'_>,
         (file, target): (&Path, &Path),
         plain: &[u8],
         audience: &SecretAudience,

@@ -217,9 +217,7 @@ fn already_running(hostname: &str, subdirectory: Option<&str>, lock: &mut File) 
     let message = match subdirectory {
         Some(verb) => format!("`mgmt {verb}` is already running for host '{hostname}'{process}: wait for it to finish"),
         None if is_service(pid.trim()) => format!(
-            "the agent is already running for host '{hostname}'{process}. To have the agent manage this graph, copy \
-             the file into /etc/mgmt/graph.d, or see `graph` in `mgmt explain settings`. To apply a graph once, use \
-             `mgmt apply FILE`"
+            "the agent is already running for host '{hostname}'{process}: stop it first with `systemctl stop mgmt`"
         ),
         None => {
             format!(

@@ -167,6 +167,12 @@ pub fn prepare_run(
                 tracing::warn!("{failure}; using a temporary directory");
                 LockedHostDir::temporary(&mut host_dir)?
             }
+            Err(failure) if subdirectory.is_none() && failure.exit == Exit::TryAgain => {
+                return Err(failure.with_hint(
+                    "To have a running agent manage this graph instead, run `mgmt apply FILE --agent`, or copy the \
+                     file into /etc/mgmt/graph.d",
+                ));
+            }
             state => state?,
         }
     };

@@ -356,8 +356,9 @@ pub struct EventsArgs {
 #[derive(Debug, ArgGroup)]
 #[command(after_help = "Examples:\n  \
     mgmt status\n  \
-    mgmt status --all    # include resources that are ok\n  \
-    mgmt status --check  # for Nagios or Icinga")]
+    mgmt status --all            # include resources that are ok\n  \
+    mgmt status --check          # for Nagios or Icinga\n  \
+    mgmt status --check --fleet  # one grade for all hosts, also from a workstation")]
 pub struct StatusArgs {
     /// The agent to ask.
     #[command(flatten)]
@@ -366,8 +367,11 @@ pub struct StatusArgs {
     #[arg(long)]
     pub all: bool,
     /// Print one line for a monitoring system, and exit with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown)
-    #[arg(long, conflicts_with_all = ["all", "json", "format", "via"])]
+    #[arg(long, conflicts_with_all = ["all", "json", "format"])]
     pub check: bool,
+    /// With --check: report the worst grade of all hosts in the mesh
+    #[arg(long, requires = "check", conflicts_with = "local")]
+    pub fleet: bool,
     /// Show only this host, without querying the other members
     #[arg(long)]
     pub local: bool,
@@ -398,4 +402,7 @@ pub struct SshWorkerArgs {
     /// Apply the site that is prepared in DIR, instead of reading requests
     #[arg(long, value_name = "DIR")]
     pub job: Option<PathBuf>,
+    /// Roll back the interrupted apply of the host NAME. A timer runs this during verification
+    #[arg(long, value_name = "NAME", conflicts_with = "job")]
+    pub rescue: Option<String>,
 }

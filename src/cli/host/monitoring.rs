@@ -1,21 +1,23 @@
 //! `mgmt metrics` and `mgmt status --check`, for monitoring systems.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
-use mgmt_base::control::health::HealthGrade;
+use mgmt_base::control::health::{HealthGrade, HealthReason, HealthTopic, HostHealth};
 use mgmt_base::control::host::HostControlRequest;
-use mgmt_base::control::members::MemberRole;
+use mgmt_base::control::members::{MemberRole, PeerStatus};
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::control::{ControlClient, connect_to_agent, find_agent_of_other_user};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
-use mgmt_base::plural::some_of;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, health_of_agent, verdict};
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, health_of_agent, health_of_peer, verdict};
 use mgmt_engine::report::VertexState;
+use mgmt_fleet::advice::remote_form;
 use mgmt_fleet::options::ReachArgs;
 
 use crate::cli::{advice, print};
@@ -62,6 +64,9 @@ pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
 }
 
 pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode {
+    if reach.via.via.is_some() {
+        return report(HealthGrade::Unknown, "--check tests only the local agent, unless you add --fleet", "", out);
+    }
     let args = &reach.host_dir;
     let agent = reach.check_local_site().and_then(|()| connect_to_agent(args));
     let (grade, text, figures) = match agent.and_then(ControlClient::local_status) {
@@ -76,7 +81,7 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
         }
         Err(failure) if failure.exit == Exit::Unavailable && ReachArgs::knows_a_fleet() => {
             let text = "no agent is running on this machine, and --check tests only the local agent. Run the check on \
-                each host, or `mgmt status` here for an overview";
+                each host, or add --fleet for one grade of all hosts";
             (HealthGrade::Unknown, text.to_owned(), String::new())
         }
         Err(failure) => (HealthGrade::Unknown, failure.to_string(), String::new()),
@@ -92,8 +97,45 @@ pub(in crate::cli) fn check(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode 
             (health.grade, texts.join("; "), format!(" | resources={all} right={right}{figures}"))
         }
     };
+    report(grade, &text, &figures, out)
+}
+
+/// `status --check --fleet`.
+pub(in crate::cli) fn check_fleet(reach: &ReachArgs, out: &mut dyn Write) -> ExitCode {
+    let status = match reach.connect().and_then(|agent| agent.status::<AgentStatus>(false, false)) {
+        Ok(status) => status,
+        Err(failure) => return report(HealthGrade::Unknown, &failure.to_string(), "", out),
+    };
+    let peers = status.peers.as_deref().unwrap_or_default();
+    // The agent that was asked knows its own state even if it is in no mesh, or was removed from it.
+    let others = peers.iter().filter(|peer| peer.member.host != status.hostname);
+    let mut hosts = vec![(&status.hostname, health_of_agent(&status))];
+    hosts.extend(others.map(|peer| (&peer.member.host, health_in_fleet(peer))));
+    // A host whose grade is unknown must not hide a critical one.
+    hosts.sort_by_key(|(name, health)| (health.grade != HealthGrade::Critical, Reverse(health.grade), *name));
+    let count = |grade| hosts.iter().filter(|(_, health)| health.grade == grade).count();
+    let mut texts = vec![format!("{} of {} ok", count(HealthGrade::Ok), counted(hosts.len() as u64, "host"))];
+    for (name, health) in hosts.iter().filter(|(_, health)| health.grade != HealthGrade::Ok) {
+        let reason = health.reasons.first().map(|reason| format!(": {}", remote_form(&reason.text, &[name])));
+        texts.push(format!("{name} {}{}", health.grade, reason.unwrap_or_default()));
+    }
+    let grades = [HealthGrade::Ok, HealthGrade::Warning, HealthGrade::Critical, HealthGrade::Unknown];
+    let counts = grades.map(|grade| format!(" {}={}", grade.to_string().to_lowercase(), count(grade)));
+    report(hosts[0].1.grade, &texts.join("; "), &format!(" | hosts={}{}", hosts.len(), counts.concat()), out)
+}
+
+/// Nothing repairs a host that does not respond, so that is critical.
+fn health_in_fleet(peer: &PeerStatus) -> HostHealth {
+    if peer.answered {
+        return health_of_peer(peer);
+    }
+    let grade = HealthGrade::Critical;
+    HostHealth { grade, reasons: vec![HealthReason { grade, topic: HealthTopic::Mesh, text: "no answer".to_owned() }] }
+}
+
+fn report(grade: HealthGrade, text: &str, figures: &str, out: &mut dyn Write) -> ExitCode {
     // A bar would begin the figures.
-    let text = Escaped(&text.replace('|', "/")).to_string();
+    let text = Escaped(&Vec::from_iter(text.lines().map(str::trim)).join(" ").replace('|', "/")).to_string();
     let printed = Failure::unless_closed(writeln!(out, "MGMT {grade}: {text:.900}{figures}"));
     ExitCode::from(if printed.is_ok() { grade } else { HealthGrade::Unknown } as u8)
 }

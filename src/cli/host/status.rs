@@ -228,9 +228,13 @@ fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String 
         let parts: Vec<_> = parts.map(|(count, what)| format!("{} {what}", counted(count as u64, "host"))).collect();
         summary = Some(format!("not listed: {}; `mgmt status --all` lists all", parts.join(", ")));
     }
-    let header =
-        ["host", "role", "state", "revision", "graph", "resources", "idle since", "changes", "failures", "health"];
-    let rows = [header.map(str::to_owned).to_vec()].into_iter().chain(shown.iter().map(|(peer, _)| member_row(peer)));
+    let mut header =
+        vec!["host", "role", "state", "revision", "graph", "resources", "idle since", "changes", "failures"];
+    let has_versions = peers.iter().any(|peer| peer.summary.as_ref().is_some_and(|summary| summary.site.is_some()));
+    header.extend(has_versions.then_some("version"));
+    header.push("health");
+    let header = header.into_iter().map(str::to_owned).collect();
+    let rows = [header].into_iter().chain(shown.iter().map(|(peer, _)| member_row(peer, has_versions)));
     let table = if shown.is_empty() { String::new() } else { style.table(rows.collect(), &LEAST_IMPORTANT_COLUMNS) };
     let problems = shown.iter().flat_map(|(peer, problems)| {
         let obeys_a_site = peer.summary.as_ref().is_some_and(|summary| summary.site.is_some());
@@ -243,10 +247,10 @@ fn members_table(peers: &[PeerStatus], all: bool, style: ResultStyle) -> String 
     if peers.is_empty() { String::new() } else { format!("\n{table}{lines}") }
 }
 
-fn member_row(peer: &PeerStatus) -> Vec<String> {
+fn member_row(peer: &PeerStatus, has_version: bool) -> Vec<String> {
     let (member, graph) = (&peer.member, peer.graph.as_ref());
     let is_working = peer.answered && peer.converged != Some(true);
-    vec![
+    let mut row = vec![
         member.host.clone(),
         if peer.leads { "leader" } else { member.role.word() }.to_owned(),
         if peer.answered || member.state == MemberState::Down { member.shown_state() } else { "no answer" }.to_owned(),
@@ -256,8 +260,10 @@ fn member_row(peer: &PeerStatus) -> Vec<String> {
         if is_working { "working".to_owned() } else { cell(peer.converged_since.as_ref()) },
         cell(peer.changes),
         cell(peer.failures),
-        health_of_peer(peer).grade.to_string(),
-    ]
+    ];
+    row.extend(has_version.then(|| cell(peer.summary.as_ref().and_then(|summary| summary.deployed))));
+    row.push(health_of_peer(peer).grade.to_string());
+    row
 }
 
 /// What needs attention on a member, as fragments that follow its name.

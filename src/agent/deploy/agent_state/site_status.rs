@@ -1,11 +1,11 @@
-//! Decides what keeps a host from receiving the deploys of its site, now or soon. Pure.
+//! Decides what keeps a host from receiving the deploys of its site, and whether it is ahead of the fleet. Pure.
 
 use std::time::Duration;
 
 use mgmt_base::verdict::HostCondition;
 
 use crate::deploy::host::state::HostDeployState;
-use crate::deploy::records::{HostStage, OfferReport, Rollout};
+use crate::deploy::records::{HostStage, OfferReport, Rollout, RolloutState};
 use crate::obeyed_site::ObeyedSite;
 
 /// The time that a host has to join a mesh after its agent has started, or after `mgmt obey`.
@@ -31,7 +31,12 @@ impl SiteDeployStatus<'_> {
                 self.is_grace_over.then(|| HostCondition::SiteNotJoined { site: self.site.name.clone() }),
             );
         };
-        let warnings = [self.outside_mesh(), self.waiting_deploy(), trust.list().expiry_warning(self.now_ms)];
+        let warnings = [
+            self.outside_mesh(),
+            self.waiting_deploy(),
+            self.ahead_of_fleet(),
+            trust.list().expiry_warning(self.now_ms),
+        ];
         warnings.into_iter().flatten().map(HostCondition::DeployWarning).collect()
     }
 
@@ -43,6 +48,23 @@ impl SiteDeployStatus<'_> {
                 self.site.name
             )
         })
+    }
+
+    /// [`HostDeployState::missed_version`] covers a host that is behind.
+    fn ahead_of_fleet(&self) -> Option<String> {
+        // A copy of the store that is still being filled has no deploy.
+        let rollout = self.rollout.as_ref().filter(|rollout| rollout.number > 0 && !rollout.state.is_under_way())?;
+        let runs = self.state.runs.as_ref()?.number;
+        if !self.state.has_version() || self.state.verification.is_some() || Some(runs) <= rollout.done {
+            return None;
+        }
+        let completed = rollout.done.map_or_else(
+            || "no deploy has completed".to_owned(),
+            |done| format!("the last completed deploy is version {done}"),
+        );
+        let can_abort = rollout.state == RolloutState::Stopped && rollout.abort.is_none();
+        let abort = if can_abort { ", or roll back with `mgmt deploy abort`" } else { "" };
+        Some(format!("this host runs version {runs}, but {completed}. Deploy a new version{abort}"))
     }
 
     /// A stopped deploy needs nothing from this host, and after a completed one the host lacks a version.

@@ -27,7 +27,8 @@ use crate::objects::{Declaration, Evidence, ManagedObject, Presence, PruneRule, 
 pub use removal::is_removal;
 pub use svc::objects::{active_units, unit_files};
 pub use trees::SourceTree;
-pub use user::objects::{key_fingerprint, keys_file, process_count};
+pub use user::ACCESS_ENDED_DAY;
+pub use user::objects::{expiry_day, is_personal_uid, key_fingerprint, keys_file, process_count};
 
 /// A file that is small enough to have parts; `None` if there is none.
 ///

@@ -6,6 +6,8 @@
 //!
 //! From then on, the agent verifies the change and owns every deadline. The command only shows events and progress, and
 //! relays the operator's answers, so it may disconnect at any time.
+//!
+//! [`sent`] does the same for `mgmt apply --ssh`, on a host without an agent.
 
 pub(crate) mod admission;
 pub(crate) mod applies;
@@ -13,6 +15,7 @@ pub mod copy;
 pub mod history;
 pub(crate) mod installed_site;
 pub mod open_apply;
+pub mod sent;
 pub(crate) mod site_directory;
 pub(crate) mod site_policy;
 pub(crate) mod steps;

@@ -13,6 +13,7 @@ pub mod obeyed_site;
 pub mod plan;
 pub mod progress;
 pub mod prune;
+pub mod restored_access;
 pub mod run;
 pub mod run_result;
 pub mod service;

@@ -12,8 +12,9 @@ mod packages;
 mod predict;
 mod provisional;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{Cause, CheckContext, Purpose};
 use mgmt_engine::schedule::PausedVertices;
@@ -58,6 +59,36 @@ impl Plan {
             }
         };
         (0..self.results.len()).filter(is_changing).map(|number| &graph.vertices()[number].id).collect()
+    }
+
+    /// Whether a rollback undoes the planned change of this resource, regardless of its kind.
+    pub fn is_restorable(&self, graph: &Graph, id: &Id) -> bool {
+        let result = graph.number(id).map(|number| &self.results[number]);
+        matches!(result, Some(PlannedResult::WouldChange { is_restorable: true, .. }))
+    }
+
+    /// The warnings for a reader on another host, who does not see what the checks have logged.
+    pub fn remote_warnings(&self, graph: &Graph) -> Vec<String> {
+        let mut all = self.warnings.clone();
+        for (number, result) in self.results.iter().enumerate() {
+            let result = self.provisional.get(&number).map_or(result, |it| &it.result);
+            if let PlannedResult::WouldChange { warnings, .. } = result {
+                all.extend(warnings.iter().map(|warning| format!("{}: {warning}", graph.vertices()[number].id)));
+            }
+        }
+        all
+    }
+
+    /// The units that have failed, and that an apply would try to start again.
+    pub fn failed_units(&self, graph: &Graph) -> BTreeSet<Id> {
+        let has_failed = |result: &PlannedResult| match result {
+            PlannedResult::WouldChange { drift, .. } => RecordedDrift::from(&**drift) == RecordedDrift::ServiceFailed,
+            _ => false,
+        };
+        let results = self.results.iter().enumerate();
+        let failed =
+            results.filter(|(number, result)| has_failed(self.provisional.get(number).map_or(result, |it| &it.result)));
+        failed.map(|(number, _)| graph.vertices()[number].id.clone()).collect()
     }
 
     /// The number of vertices with each answer. Answers other than `ok` are left out if no vertex has them.

@@ -21,7 +21,7 @@ mod secrets;
 mod site_folder;
 mod update;
 
-pub use access_review::{AccessChanges, AccessReview};
+pub use access_review::{AccessChanges, AccessEffects, AccessReview};
 pub use answer::PruneAnswer;
 pub use decide::{Occasion, Operator, Runner};
 pub use described::{PruneInput, PruneOptions};

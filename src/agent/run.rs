@@ -63,9 +63,11 @@ use crate::settings::RunSettings;
 
 use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
+use crate::handover::sent::SentApply;
 use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use crate::upgrade::UpgradeHold;
 use crate::upgrade::fixed_rules::{DeployedVersions, FixedRuleHold};
+use changes::sent::SentChange;
 use control_handler::AgentControlHandler;
 use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
@@ -124,11 +126,7 @@ impl RunOutcome {
     }
 
     pub fn result(&self) -> RunResult {
-        let ending = match (self.timed_out, self.converged) {
-            (true, _) => RunEnding::TimedOut,
-            (false, true) => RunEnding::Finished,
-            (false, false) => RunEnding::Stopped,
-        };
+        let ending = RunEnding::of(self.timed_out, self.converged);
         let vertices = &self.snapshot.vertices;
         RunResult::new(self.graph.name(), (ending, self.duration), vertices, &self.health, self.remnants.clone())
     }
@@ -153,14 +151,30 @@ pub fn runtime() -> Result<Runtime, Failure> {
 ///
 /// # Errors
 /// The run could not start: the graph has errors, or the host lacks something.
-pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: Instant) -> Result<RunOutcome, Failure> {
+pub fn run(settings: RunSettings, host: &Arc<HostServices>, program_start: Instant) -> Result<RunOutcome, Failure> {
+    run_and_verify(settings, None, host, program_start)
+}
+
+/// Like [`run`]. The run of `mgmt apply --ssh` also verifies its change, `sent_apply`, before it ends.
+///
+/// # Errors
+/// See [`run`].
+pub fn run_and_verify(
+    mut settings: RunSettings,
+    sent_apply: Option<SentApply>,
+    host: &Arc<HostServices>,
+    program_start: Instant,
+) -> Result<RunOutcome, Failure> {
     state_files::refuse_newer(&settings.host_directory)?;
     let runtime = runtime()?;
     let pruner = Pruner::open(LedgerFile::in_directory(&settings.host_directory), host, settings.timer_divisor);
     let site_watch = SiteWatch::new(host);
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     // A rollback may change which graph the settings select.
-    let applies = runtime.block_on(LocalApplies::open(&mut settings, host))?;
+    let applies = match &sent_apply {
+        Some(apply) => apply.attach(host)?,
+        None => runtime.block_on(LocalApplies::open(&mut settings, host))?,
+    };
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
@@ -195,6 +209,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         agent.fixed_rules = fixed_rules;
         agent.start_operator_inputs().await;
         agent.follow_source_code();
+        let sent = sent_apply.and_then(|apply| SentChange::open(apply, &agent.control));
         match graph {
             Some(mut graph) => {
                 agent.exchange.follow(&mut graph);
@@ -209,12 +224,17 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
             None => agent.start_service().await?,
         }
         agent.deploy_tasks = agent.control.start_deploy_tasks();
-        agent.deploy_tasks.spawn(changes::run_applies(Arc::clone(&agent.control)));
+        if sent.is_none() {
+            agent.deploy_tasks.spawn(changes::run_applies(Arc::clone(&agent.control)));
+        }
         agent.deploy_tasks.spawn(close_new_graph_windows(Arc::clone(&agent.control)));
         agent.ask_guards_regularly();
         agent.probe_remnants_regularly();
         agent.reboot_on_request();
         agent.run_loop().await;
+        if let Some(change) = sent {
+            Box::pin(change.verify(RunEnding::of(agent.timed_out, agent.converged_at_end), &mut agent.signals)).await;
+        }
         Ok(Box::pin(agent.shut_down()).await)
     });
     // Blocked work, such as a hanging name lookup or a wait for a child, must not delay the exit.
@@ -279,7 +299,7 @@ impl Agent {
         host: Arc<HostServices>,
         program_start: Instant,
         exchange_state: ExchangeState,
-        ((deploys, site_switches), applies): ((HostDeploys, mpsc::Receiver<SiteSwitchRequest>), LocalApplies),
+        ((deploys, site_switches), applies): ((HostDeploys, mpsc::Receiver<SiteSwitchRequest>), Arc<LocalApplies>),
         pruner: Pruner,
     ) -> Result<Self, Failure> {
         let runtime = &Handle::current();

@@ -19,6 +19,18 @@ pub enum RunEnding {
     TimedOut,
 }
 
+impl RunEnding {
+    pub(crate) const fn of(timed_out: bool, converged: bool) -> Self {
+        if timed_out {
+            Self::TimedOut
+        } else if converged {
+            Self::Finished
+        } else {
+            Self::Stopped
+        }
+    }
+}
+
 /// One resource, also in `--json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ResourceResult {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::time::Duration;
 
+use mgmt_agent::change::machine::FailureDecision;
 use mgmt_agent::deploy::messages::FleetAnswer;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Failure, print_message};
@@ -12,7 +14,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::logging::ColorMode;
-use crate::cli::operate::dialog::{confirm, print_line};
+use crate::cli::operate::dialog::{ask_to_roll_back, confirm, confirm_lockout, print_line};
 use crate::cli::print::{self, OutputArgs, ResultStyle};
 
 /// Rows and columns of a terminal that does not report its size.
@@ -162,6 +164,14 @@ impl Console for StandardStreams {
 
     fn confirm(&self, question: &str, yes: bool) -> Result<(), Failure> {
         confirm(question, yes)
+    }
+
+    fn confirm_lockout(&self, host: &str) -> Result<(), Failure> {
+        confirm_lockout(host)
+    }
+
+    fn ask_to_roll_back(&self, question: &str, time: Duration) -> Option<FailureDecision> {
+        ask_to_roll_back(question, time)
     }
 }
 

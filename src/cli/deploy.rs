@@ -43,7 +43,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
         DeployCommand::Diff { number, from, operator } => history::diff(*number, *from, operator, style),
         DeployCommand::Stop(operator) => decide(operator, DeployDecision::Stop),
         DeployCommand::Continue(operator) => decide(operator, DeployDecision::Continue),
-        DeployCommand::Back { yes, operator } => progress::back(operator, *yes, &console(OutputArgs::default())),
+        DeployCommand::Abort { yes, operator } => progress::abort(operator, *yes, &console(OutputArgs::default())),
         DeployCommand::Rollback { number, version } => {
             release::rollback(*number, &version.operator, &version.verification, &console(version.output))
         }

@@ -4,7 +4,7 @@ pub(super) mod worker;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_fleet::plan_text::Extent;
-use mgmt_fleet::ssh::run::{self, SentSite};
+use mgmt_fleet::ssh::run::{self, ApplyChoices, SentSite};
 use mgmt_host::system::paths::normalize_path;
 use mgmt_site::front_end::SourceCode;
 
@@ -34,7 +34,8 @@ pub(super) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
     let mut limits = Vec::from_iter(common.sema.and_then(|count| count.0).map(|count| format!("--sema={count}")));
     limits.extend(common.max_runtime.map(|time| format!("--max-runtime={}", time.as_secs_f64())));
     let console = StandardStreams::new(args.output);
-    Ok(run::apply(&site, &args.remote.choice, &options, &limits, args.yes, &console)?.exit(common.detailed_exitcode))
+    let choices = ApplyChoices { limits: &limits, verification: &args.verification, yes: args.yes };
+    Ok(run::apply(&site, &args.remote.choice, &options, choices, &console)?.exit(common.detailed_exitcode))
 }
 
 pub(super) fn prune(args: &PruneArgs) -> Result<Exit, Failure> {

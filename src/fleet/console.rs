@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
+use mgmt_agent::change::machine::FailureDecision;
 use mgmt_base::failure::Failure;
 use serde_json::Value;
 
@@ -101,6 +103,12 @@ pub trait Console: Sync {
 
     /// Fails if that person declines. Without one, or with `yes`, it does not ask.
     fn confirm(&self, question: &str, yes: bool) -> Result<(), Failure>;
+
+    /// Fails unless that person types the name of the host.
+    fn confirm_lockout(&self, host: &str) -> Result<(), Failure>;
+
+    /// `None` without an answer in time.
+    fn ask_to_roll_back(&self, question: &str, time: Duration) -> Option<FailureDecision>;
 }
 
 /// Equal lines are shown once, with the names of all their hosts.

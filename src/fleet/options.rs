@@ -217,3 +217,31 @@ pub struct KeyChangeArgs {
     #[command(flatten)]
     pub operator: OperatorArgs,
 }
+
+/// How `apply --agent` and `apply --ssh` verify a change.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Verification")]
+pub struct ApplyVerificationArgs {
+    /// Roll back if verification fails [default: only after confirmation at the prompt]
+    #[arg(long, conflicts_with = "no_rollback")]
+    pub rollback: bool,
+    /// Keep the change even if verification fails
+    #[arg(long)]
+    pub no_rollback: bool,
+    /// How long services must stay healthy after a change [default: 5s]
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
+    pub soak: Option<Duration>,
+    /// Do not run the site's health checks (deploy.checks)
+    #[arg(long)]
+    pub no_checks: bool,
+    /// Apply a change that ends your SSH or sudo access, and skip the login test
+    #[arg(long)]
+    pub accept_lockout: bool,
+}
+
+impl ApplyVerificationArgs {
+    /// Whether a failed change is rolled back. `is_prompted` is whether the operator confirms the plan at a terminal.
+    pub const fn rolls_back(&self, is_prompted: bool) -> bool {
+        self.rollback || (is_prompted && !self.no_rollback)
+    }
+}

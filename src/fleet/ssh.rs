@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::BundleList;
+use mgmt_agent::handover::version::{ApplyOutcome, VersionResult};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
@@ -78,7 +79,11 @@ impl SurveyedHost {
 
     /// Takes the lock of the host, and surveys it again: another operator may have changed it meanwhile.
     pub(crate) fn lock(&mut self, wait: Duration) -> Result<(), Setback> {
-        self.worker.ask::<()>(&WorkerRequest::Lock { wait })?;
+        let recovered: Option<ApplyOutcome> = self.worker.ask(&WorkerRequest::Lock { wait })?;
+        if let Some(outcome) = recovered.filter(|outcome| outcome.result == VersionResult::RolledBack) {
+            let details: Vec<_> = outcome.reason.into_iter().chain(outcome.remarks).collect();
+            tracing::warn!("{}: rolled back an earlier apply: {}", self.survey.name, Escaped(&details.join("; ")));
+        }
         self.update(&WorkerRequest::Survey { name: Some(self.survey.name.clone()) })
     }
 }

@@ -1,5 +1,5 @@
-//! An operator makes ordinary mistakes on one realistic server. curl and a new SSH login with sudo judge the result from
-//! another machine, also after a reboot.
+//! An operator makes ordinary mistakes on one realistic server, with `apply --agent`, `apply --ssh` and `deploy`. curl and
+//! a new SSH login with sudo judge the result from another machine, also after a reboot.
 //!
 //! A short run takes a sample of `edits.yaml`, which `MGMT_SEED` chooses. `MGMT_SLOW=1` takes all, and `MGMT_EDITS` those
 //! whose names contain its text.
@@ -15,17 +15,19 @@ use mgmt_testkit::random::{Random, first_seed};
 use mgmt_testkit::terminal::TerminalSession;
 use serde::Deserialize;
 
+use crate::ssh::SSH_NEEDS;
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::print_result;
 use crate::tools::site_hosts::SITE_NEEDS;
 use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
 use crate::tools::test_size::short_or_full;
-use server::{APPLY, LOGIN_REQUEST, SITE, Server};
+use server::{APPLY, LOGIN_REQUEST, Route, SITE, Server};
 
-/// The mistakes in a short run. It also has one harmless edit.
-const SAMPLE_SIZE: usize = 3;
+/// The mistakes in a short run, for each way to apply. It also has one harmless edit.
+const SAMPLE_SIZE: usize = 2;
 const EDITS_PER_SERVER: usize = 11;
+const ROLLBACK_TEXTS: [&str; 3] = ["Rolled back to version 1", "rolled back on shop", "rolled back to version 1"];
 /// How long a server that is expected to be broken gets to prove otherwise.
 const BROKEN_WAIT: Duration = Duration::from_secs(10);
 
@@ -46,20 +48,39 @@ struct SiteEdit {
     edit: String,
     ends: Ending,
     says: Option<String>,
+    in_deploy: Option<DeployResult>,
 }
 
-fn chosen_edits(are_harmless: bool) -> Vec<SiteEdit> {
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DeployResult {
+    ends: Ending,
+    says: Option<String>,
+}
+
+impl SiteEdit {
+    fn expected(&self, route: Route) -> (Ending, Option<&str>) {
+        match &self.in_deploy {
+            Some(result) if route == Route::Deploy => (result.ends, result.says.as_deref()),
+            _ => (self.ends, self.says.as_deref()),
+        }
+    }
+}
+
+fn chosen_edits(route: Route) -> Vec<SiteEdit> {
     let text =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/one_server/edits.yaml")).unwrap();
     let mut edits: Vec<SiteEdit> = serde_yaml::from_str(&text).unwrap();
-    edits.retain(|edit| (edit.ends == Ending::Harmless) == are_harmless);
     if let Ok(text) = std::env::var("MGMT_EDITS") {
         edits.retain(|edit| text.split('|').any(|part| edit.name.contains(part)));
         return edits;
     }
-    Random::new(first_seed()).shuffle(&mut edits);
-    edits.truncate(short_or_full(if are_harmless { 1 } else { SAMPLE_SIZE }, usize::MAX));
-    edits
+    Random::new(first_seed() ^ route as u64).shuffle(&mut edits);
+    let (mut harmless, mut mistakes): (Vec<_>, Vec<_>) = edits.into_iter().partition(|it| it.ends == Ending::Harmless);
+    harmless.truncate(short_or_full(1, usize::MAX));
+    mistakes.truncate(short_or_full(SAMPLE_SIZE, usize::MAX));
+    mistakes.append(&mut harmless);
+    mistakes
 }
 
 /// Applies the site as an operator who agrees to everything except a lockout, and logs in again when asked to.
@@ -79,33 +100,42 @@ fn apply_at_terminal(server: &Server) -> ProgramOutput {
 fn ending_of(server: &Server, edit: &SiteEdit) -> Result<Ending, String> {
     server.restore();
     server.edit(&edit.edit);
-    let ProgramOutput { code, out: screen, .. } = apply_at_terminal(server);
-    let is_broken_on_purpose = matches!(edit.ends, Ending::Reported | Ending::Silent);
+    let ProgramOutput { code, out: screen, .. } =
+        if server.route == Route::Agent { apply_at_terminal(server) } else { server.apply_remotely() };
+    let (expected, text) = edit.expected(server.route);
+    let is_broken_on_purpose = matches!(expected, Ending::Reported | Ending::Silent);
     let patience = if is_broken_on_purpose { BROKEN_WAIT } else { 12 * BROKEN_WAIT };
     let mut verdict = server.check(patience);
-    let is_first_version = server.host.shell("mgmt status").contains("site: version 1 (verified)");
+    let is_first_version = match server.route {
+        Route::Agent => server.host.shell("mgmt status").contains("site: version 1 (verified)"),
+        Route::Ssh => server.host.shell(&format!("diff -r {SITE} /var/lib/mgmt/shop/ssh/site")).is_empty(),
+        Route::Deploy => server.host.shell("mgmt status").contains("runs version 1"),
+    };
     server.reboot(&[]);
     verdict = verdict.and(server.check(patience).map_err(|problem| format!("after a reboot: {problem}")));
     let ending = match code {
-        _ if is_first_version && code != 0 && screen.contains("Rolled back to version 1") => Ending::RolledBack,
+        _ if is_first_version && code != 0 && ROLLBACK_TEXTS.iter().any(|text| screen.contains(text)) => {
+            Ending::RolledBack
+        }
         _ if is_first_version && code != 0 => Ending::Refused,
         0 if !screen.contains("warning") && verdict.is_ok() => Ending::Harmless,
         0 if !screen.contains("warning") => Ending::Silent,
         _ => Ending::Reported,
     };
-    let has_text = edit.says.as_ref().is_none_or(|text| screen.contains(text));
-    if ending == edit.ends && has_text && (verdict.is_ok() || is_broken_on_purpose) {
+    let has_text = text.is_none_or(|text| screen.contains(text));
+    if ending == expected && has_text && (verdict.is_ok() || is_broken_on_purpose) {
         return Ok(ending);
     }
     Err(format!("{edit:?}\nended as {ending:?} with exit code {code}; the judges: {verdict:?}\n{screen}"))
 }
 
-fn check_edits(edits: &[SiteEdit]) {
+fn check_edits(route: Route) {
+    let edits = chosen_edits(route);
     // Most of the time is spent waiting, so a long run uses several servers.
     let waiting = Mutex::new(edits.iter());
     let next = || waiting.lock().unwrap().next();
     let work = || {
-        let server = Server::build();
+        let server = Server::build(route);
         std::iter::from_fn(next).map(|edit| ending_of(&server, edit)).collect::<Vec<_>>()
     };
     let results: Vec<_> = std::thread::scope(|scope| {
@@ -120,20 +150,26 @@ fn check_edits(edits: &[SiteEdit]) {
             Err(failure) => failures.push(failure),
         }
     }
-    print_result(&format!("one server: {counts:?}"));
+    print_result(&format!("one server, {route:?}: {counts:?}"));
     assert!(failures.is_empty() && !counts.is_empty(), "{}", failures.join("\n\n"));
 }
 
 #[test]
-fn mistakes_are_refused_rolled_back_or_reported() {
+fn the_agent_catches_mistakes_and_keeps_harmless_edits() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
-    check_edits(&chosen_edits(false));
+    check_edits(Route::Agent);
 }
 
 #[test]
-fn harmless_edits_are_kept_without_a_warning() {
-    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
-    check_edits(&chosen_edits(true));
+fn an_apply_over_ssh_catches_mistakes_and_keeps_harmless_edits() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    check_edits(Route::Ssh);
+}
+
+#[test]
+fn a_deploy_catches_mistakes_and_keeps_harmless_edits() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    check_edits(Route::Deploy);
 }
 
 /// Applies the site, and returns when the agent waits for a login.
@@ -146,7 +182,7 @@ fn apply_until_login_test(server: &Server, options: &[&str]) -> TerminalSession 
 #[test]
 fn only_a_new_login_of_the_operator_keeps_a_change_to_access() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
-    let server = Server::build();
+    let server = Server::build(Route::Agent);
     server.restore();
 
     server.edit("sed -i 's/\\[sudo, /[/' graph.yaml");
@@ -180,7 +216,7 @@ fn only_a_new_login_of_the_operator_keeps_a_change_to_access() {
 #[test]
 fn a_lockout_is_rolled_back_without_the_command_the_agent_or_power() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
-    let server = Server::build();
+    let server = Server::build(Route::Agent);
     server.restore();
     server.edit("sed -i 's/Port 22/Port 2222/' sshd.conf");
     let interruptions: [(&str, &dyn Fn()); 3] = [

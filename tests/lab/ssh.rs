@@ -6,6 +6,9 @@ mod clones;
 mod enroll;
 mod lockouts;
 mod plans;
+mod rollback_property;
+mod rollbacks;
+mod two_sites;
 
 use std::ops::Index;
 

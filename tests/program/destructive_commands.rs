@@ -90,7 +90,7 @@ fn each_shows_its_loss_stops_at_no_and_does_not_ask_a_script() {
         (lb1, "exports --forget web1", "file[key]", &|| probe(lb1, "exports", "/exports/0/revision")),
         (lone, "exports --none", "file[keys]", &|| probe(lone, "status", "/exchange/purges_waiting")),
         (lb1, "locks --break backup --force", "web1", &|| probe(lb1, "locks", "/locks")),
-        (lb1, "deploy back", "web1", &|| probe(lb1, "deploy status", "/hosts/web1/runs")),
+        (lb1, "deploy abort", "web1", &|| probe(lb1, "deploy status", "/hosts/web1/runs")),
         (lb1, "deploy keys remove spare", "SHA256:", &|| probe(lb1, "deploy keys", "/list")),
         (web1, "obey --none", "version 1 of prod", &|| web1.run("obey").out.into()),
         (lb1, "cluster size 1", "3 masters", &|| lb1.via.members().unwrap().masters().len().into()),

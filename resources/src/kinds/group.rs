@@ -67,7 +67,7 @@ removed. If the directory later stops returning the group, mgmt does not create 
 `mgmt apply` fails. To create the group locally, run `mgmt confirm 'group[NAME]'`.",
     watches: "\
 Watches /etc/group and /etc/passwd, and with `only_members` /etc/gshadow. Notifying this resource has no effect.",
-    undo: "",
+    undo: "However, a rollback adds back the members that `only_members` removed.",
     example: "\
 resources:
   group:
@@ -171,6 +171,10 @@ impl resource::Drift for Drift {
             Some(GroupProblem::Present) => PackageOverlap::ChangesOptional,
             Some(GroupProblem::Number { .. }) | None => PackageOverlap::ChangesRequired,
         }
+    }
+
+    fn is_restorable(&self) -> bool {
+        self.problem.is_none()
     }
 
     fn removals(&self) -> Option<&Removals> {

@@ -39,9 +39,10 @@ use parking_lot::Mutex;
 use crate::kinds::common::directory_accounts::wait_for_directory;
 use crate::kinds::user::compare::Desired;
 
-use compare::{ACCESS_ENDED_DAY, GroupNumbers, UserDifference};
+use compare::{GroupNumbers, UserDifference};
 
 pub use authorized_keys::fingerprint_and_comment;
+pub use compare::ACCESS_ENDED_DAY;
 pub use declaration::INFO;
 
 /// The exit status of usermod and userdel if the user is logged in or has running processes.
@@ -139,6 +140,13 @@ impl resource::Drift for Drift {
 
     fn target(&self) -> RepairTarget {
         RepairTarget::Fixed
+    }
+
+    fn is_restorable(&self) -> bool {
+        use UserDifference::{AuthorizedKeys, Groups, NotInGroups};
+        self.differences
+            .iter()
+            .all(|difference| matches!(difference, Groups { .. } | NotInGroups(_) | AuthorizedKeys(_)))
     }
 
     fn lists_ssh_keys(&self) -> bool {

@@ -3,12 +3,14 @@
 //! Directory accounts, certificates and `AuthorizedKeysCommand` cannot be examined here. Where they may matter, the
 //! answer is [`Certainty::Unknown`].
 
+pub mod grants;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use mgmt_host::HostServices;
-use mgmt_host::system::accounts::config_files::ConfigFiles;
+use mgmt_host::system::accounts::config_files::{ConfigFiles, PresentFiles};
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE, ShadowEntry};
 use mgmt_host::system::accounts::sshd_config::{self, SshdClient, SshdConfig};
 use mgmt_host::system::accounts::sudoers::{self, FullSudo, SudoPolicy};
@@ -103,7 +105,12 @@ fn gives_shell(program: &Path) -> Certainty {
     }
 }
 
-impl AccessOutlook<'_> {
+impl<'a> AccessOutlook<'a> {
+    /// The host as it is now.
+    pub const fn present(host: &'a HostServices) -> Self {
+        Self { host, files: &PresentFiles, ending: &[], beginning: &[], declared: &[] }
+    }
+
     fn declared_login(&self, name: &str) -> Option<&DeclaredLogin> {
         self.declared.iter().filter_map(|it| it.login.as_deref()).find(|login| login.user == name)
     }
@@ -130,10 +137,13 @@ impl AccessOutlook<'_> {
             return Ok(None);
         }
         let declared = self.declared_login(name);
-        let has_exact_groups = self.is_declared(&DependencyKey::exact_groups_of(name));
-        // The first group is the primary one.
-        let gids = user.iter().flat_map(|user| &user.groups).skip(1).filter(|_| !has_exact_groups);
-        let mut groups = BTreeSet::from_iter(gids.filter_map(|gid| accounts.group_name(*gid)));
+        let mut groups = match &user {
+            _ if self.is_declared(&DependencyKey::exact_groups_of(name)) => BTreeSet::new(),
+            // The first group is the primary one.
+            Some(user) => user.groups.iter().skip(1).filter_map(|gid| accounts.group_name(*gid)).collect(),
+            // The user may come from a directory service.
+            None => accounts.local_groups_of(name).map_err(io::Error::other)?.into_iter().collect(),
+        };
         groups.retain(|group| !self.excludes_member(group, name));
         groups.extend(match declared.and_then(|login| login.primary_group.as_ref()) {
             Some(group) => group.parse().map_or_else(|_| Some(group.clone()), |gid| accounts.group_name(gid)),

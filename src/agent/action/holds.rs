@@ -1,5 +1,5 @@
-//! What waits for `mgmt confirm`: held removals, changes that an upgrade holds, unfinished repairs, and objects
-//! that were recreated without their data.
+//! What waits for `mgmt confirm`: held removals, changes that an upgrade holds, unfinished repairs, objects
+//! that were recreated without their data, and revoked access that a rollback restored.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,10 +10,12 @@ use mgmt_host::safety::data_records::{DataRecord, DataRecords};
 use mgmt_host::safety::held_change::{HeldChange, HoldKind};
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::paths::RealPaths;
+use mgmt_resources::remnants::administrators::grants::{Right, describe};
 use serde::{Deserialize, Serialize};
 
 use super::host::ActionHost;
 use crate::content_hash::ContentHash;
+use crate::restored_access::{RestoredAccess, item_of};
 use crate::service::history::entry::HistoryEntry;
 use crate::service::selector::ResourceSelector;
 use crate::service::unfinished::{StoredFailure, UnfinishedFile};
@@ -28,6 +30,7 @@ pub enum Hold {
     Change(HeldChange),
     Unfinished(StoredFailure),
     DataLoss(DataRecord),
+    RestoredAccess { account: String, rights: BTreeSet<Right> },
 }
 
 /// A hold as an operator sees it.
@@ -97,6 +100,10 @@ impl Hold {
         let mut losses = if targets.is_empty() { Vec::new() } else { data_records(host.directory())? };
         losses.retain(|record| record.missing_at.is_some() && is_selected(&record.resource));
         let holds = unfinished.into_iter().map(Self::Unfinished).chain(losses.into_iter().map(Self::DataLoss));
+        // So does restored access.
+        let mut restored = RestoredAccess::in_directory(host.directory()).load()?;
+        restored.retain(|account, _| !targets.is_empty() && is_selected(&item_of(account)));
+        let holds = holds.chain(restored.into_iter().map(|(account, rights)| Self::RestoredAccess { account, rights }));
         Ok(holds.chain(held.into_iter().map(Self::Change)).collect())
     }
 
@@ -105,6 +112,7 @@ impl Hold {
             Self::Change(held) => held.name(),
             Self::Unfinished(failure) => failure.resource.0.to_string(),
             Self::DataLoss(record) => record.resource.clone(),
+            Self::RestoredAccess { account, .. } => item_of(account),
         }
     }
 
@@ -133,6 +141,12 @@ impl Hold {
                 digest: Some(digest(to_json(record))),
                 ..HoldRecord::default()
             },
+            Self::RestoredAccess { account, rights } => HoldRecord {
+                resource: self.resource(),
+                reason: format!("regained revoked access in a rollback: {}", describe(account, rights)),
+                digest: Some(digest(to_json((account, rights)))),
+                ..HoldRecord::default()
+            },
         }
     }
 
@@ -152,6 +166,10 @@ impl Hold {
             Self::DataLoss(record) => {
                 DataRecords::in_directory(directory).confirm(record)?;
                 record.loss().unwrap_or_default()
+            }
+            Self::RestoredAccess { account, rights } => {
+                RestoredAccess::in_directory(directory).confirm(account)?;
+                format!("keeps the access that a rollback restored: {}", describe(account, rights))
             }
         };
         let note = HistoryEntry::note("accepted", text);

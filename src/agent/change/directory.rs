@@ -5,6 +5,7 @@
 //! | `kept/` | what other programs had written to the paths that a rollback restored |
 //! | `unrestored-TIME/` | a restore point of which a part could not be restored |
 //! | `rescue` | the binary that ran before the open change |
+//! | `restored-access` | see [`RestoredAccess`] |
 //! | `scratch/` | directories that are being planned, unpacked or deleted |
 //!
 //! Each front end names its own restore points there.
@@ -24,8 +25,10 @@ use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::tools::Tool;
 use mgmt_resources::kinds::script::undo::restore;
 
+use super::account_changes::AccountChanges;
 use super::login_groups::LoginGroups;
 use crate::prune::LedgerFile;
+use crate::restored_access::{RestoredAccess, present_rights};
 use crate::service::history::entry::HistoryEntry;
 use crate::service::history::files::HistoryFiles;
 use crate::service::pauses::HostPause;
@@ -38,8 +41,10 @@ const UNDO_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Rollback<'a> {
     /// Its name in the folder.
     pub restore_point: &'a str,
-    /// The number of the failed version, for the history.
-    pub version: u64,
+    /// What the history calls the failed change, such as `version 2`.
+    pub title: &'a str,
+    /// The directory of the site, if `mgmt apply --ssh` ran it. Otherwise the agent did.
+    pub sent_site: Option<&'a Path>,
     pub login_groups: Option<&'a LoginGroups>,
     /// The commands of `deploy.undo`.
     pub undo_commands: &'a [String],
@@ -94,10 +99,14 @@ impl ChangeDirectory {
         RestoreLeftovers(self.0.clone())
     }
 
+    pub(crate) fn restored_access(&self) -> RestoredAccess {
+        RestoredAccess::in_directory(self.host_directory())
+    }
+
     /// Writes to the files directly, because a rollback also runs before the agent starts, and without an agent.
-    fn add_to_history(&self, restored: &BTreeSet<PathBuf>, number: u64) -> Result<(), Failure> {
+    fn add_to_history(&self, restored: &BTreeSet<PathBuf>, title: &str) -> Result<(), Failure> {
         let files = HistoryFiles::open(self.host_directory())?;
-        let entry = |path: &PathBuf| HistoryEntry::of_restored(path, format!("rollback from version {number}"));
+        let entry = |path: &PathBuf| HistoryEntry::of_restored(path, format!("rollback from {title}"));
         let result = files.append(restored.iter().map(entry).collect()).and_then(|_| files.sync());
         result.map_err(|error| Failure::path("write", &files.0, &error))
     }
@@ -115,12 +124,19 @@ impl ChangeDirectory {
             let mut chosen = pauses.iter().filter(|pause| pause.target != ResourceSelector::Everything);
             chosen.any(|pause| pause.target.names(id, paths, &mut RealPaths::default().for_managed_paths()))
         };
+        let mut problems = Vec::new();
+        let accounts = AccountChanges::load(&point).unwrap_or_else(|failure| {
+            problems.push(format!("the accounts: {failure}"));
+            AccountChanges::default()
+        });
+        let restored_access = self.restored_access();
+        let rights_before = restored_access.add(accounts.revoked()).and_then(|()| present_rights());
         let outcome = restore(&point, &paths, &is_paused).await;
-        if let Err(failure) = self.add_to_history(&outcome.restored, rollback.version) {
+        if let Err(failure) = self.add_to_history(&outcome.restored, rollback.title) {
             tracing::warn!("rollback: the history lacks the restored paths: {failure}");
         }
-        let mut problems: Vec<_> = outcome.problems.iter().map(ToString::to_string).collect();
-        let ledger = LedgerFile::in_directory(self.host_directory()).restore_copy(&point);
+        problems.extend(outcome.problems.iter().map(ToString::to_string));
+        let ledger = LedgerFile::in_directory(self.host_directory()).restore_copy(&point, rollback.sent_site);
         problems.extend(ledger.err().map(|failure| format!("the ledger: {failure}")));
         let mut regained = None;
         if let Some(login) = rollback.login_groups {
@@ -128,20 +144,22 @@ impl ChangeDirectory {
             regained = (!groups.is_empty()).then(|| format!("added {} back to {}", login.account, some_of(groups)));
             problems.extend(failures);
         }
+        problems.extend(accounts.undo(&Accounts::new()).await);
         for command in rollback.undo_commands {
             let result = Tool::new("sh").args(["-c", command]).within(UNDO_COMMAND_TIMEOUT).run_successfully().await;
             problems.extend(result.err().map(|fault| format!("the `deploy.undo` command `{command}`: {fault}")));
         }
+        let unrecorded = rights_before.and_then(|before| restored_access.add_gains(&before)).err();
         let result = outcome.keep_unrestored(&point).and_then(|()| self.discard(rollback.restore_point));
         problems.extend(result.err().map(|error| format!("cannot discard {}: {error}", point.display())));
         problems.iter().for_each(|problem| tracing::error!("rollback: not restored: {}", Escaped(problem)));
         outcome.kept.iter().for_each(|path| tracing::warn!("rollback: saved for `mgmt undo`: {path:?}"));
         let kept = some_of(outcome.kept.iter().map(|path| path.display()));
-        let key_files = outcome.restored.iter().filter(|path| path.ends_with("authorized_keys") && path.exists());
         let remarks = [
             ("not restored", some_of(problems)),
             ("changed outside mgmt, and saved for `mgmt undo`", kept),
-            ("SSH keys restored, with any revoked ones", some_of(key_files.map(|path| path.display()))),
+            ("kept, because other programs have files there", some_of(outcome.occupied.iter().map(|it| it.display()))),
+            ("revoked access may be back", some_of(unrecorded.map(|failure| failure.to_string()))),
         ];
         let remarks = remarks.into_iter().filter(|(_, items)| !items.is_empty());
         remarks.map(|(title, items)| format!("{title}: {items}")).chain(regained).collect()

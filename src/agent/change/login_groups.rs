@@ -1,7 +1,7 @@
 //! Records the groups and the shell of the account with which the operator tests the login, and restores them in a rollback.
 //!
-//! A rollback leaves all other accounts alone: it must not restore access that a version revoked. But an operator
-//! who has lost `sudo` could not deploy the fix. Comparing before and after covers every way to lose a group.
+//! An operator who has lost `sudo` could not deploy the fix. Comparing before and after covers every way to lose a group,
+//! including commands, whose effects no plan shows.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

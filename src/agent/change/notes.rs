@@ -74,6 +74,9 @@ pub struct VerificationNotes {
     /// A resource that changes sshd's configuration without notifying sshd. A login proves nothing about that change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unloaded_sshd_config: Option<String>,
+    /// The first people from whom the version takes rights, each with those rights. A rollback returns them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revokes: Vec<String>,
 }
 
 /// The result of the login test so far.
@@ -101,6 +104,9 @@ pub struct Unverified {
     /// The number of further resources.
     #[serde(rename = "more_untried", skip_serializing_if = "Option::is_none")]
     pub more: Option<usize>,
+    /// The first failures that caused no rollback, because the version only revokes access.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excused: Vec<String>,
 }
 
 impl<'n> FromIterator<&'n String> for Unverified {

@@ -4,7 +4,7 @@
 //! outlives a reboot. Its units are removed when the change ends.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_host::system::files::{Durability, create_private_directories, ignore_missing, replace_file};
 use mgmt_host::system::selinux;
-use mgmt_host::system::systemd::UNIT_DIRECTORY;
 use mgmt_host::system::tools::Tool;
 
 use super::directory::ChangeDirectory;
+use super::rescue_timer::{RescueTimer, systemctl};
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::service::program::RUNNING_PROGRAM;
 use crate::service::selector::ResourceSelector;
@@ -25,11 +25,9 @@ use crate::service::selector::ResourceSelector;
 pub const AGENT_FAILURE: &str = "the agent did not start";
 /// For the copy, where the state directory is mounted with `noexec`.
 const SECOND_DIRECTORY: &str = "/usr/local/lib/mgmt";
-const TIMER_INTERVAL_S: u64 = 10;
 /// How long the agent may be without an answer.
 const AGENT_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The saved state of a front end, as the timer uses it.
 pub trait RescuedChange {
@@ -54,11 +52,6 @@ pub struct RescuedService {
     pub program: PathBuf,
 }
 
-async fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
-    let result = Tool::new("systemctl").args(arguments).within(STOP_TIMEOUT).run_successfully().await;
-    result.map(drop).map_err(|fault| Failure::new(Exit::Unavailable, fault))
-}
-
 fn copy_program(from: &Path, to: &Path, mode: u32) -> Result<(), Failure> {
     let copy = |file: &mut File| {
         io::copy(&mut File::open(from)?, file)?;
@@ -66,14 +59,6 @@ fn copy_program(from: &Path, to: &Path, mode: u32) -> Result<(), Failure> {
     };
     let result = selinux::copying_program(from, to, || replace_file(to, mode, Durability::Durable, copy));
     result.map_err(io::Error::other).flatten().map(drop).map_err(|error| Failure::path("write", to, &error))
-}
-
-/// A word of a command line in a unit.
-fn unit_word(word: &str) -> String {
-    format!(
-        "\"{}\"",
-        word.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$").replace('\n', "\\n")
-    )
 }
 
 impl RescuedService {
@@ -88,8 +73,8 @@ impl RescuedService {
         is_main_process.then(|| Self { host_dir, unit: unit.to_owned(), program })
     }
 
-    fn name(&self, ending: &str) -> String {
-        format!("{}-rescue.{ending}", self.unit.trim_end_matches(".service").replace('@', "-"))
+    fn timer(&self) -> RescueTimer {
+        RescueTimer(format!("{}-rescue", self.unit.trim_end_matches(".service").replace('@', "-")))
     }
 
     fn directory(&self) -> ChangeDirectory {
@@ -98,7 +83,8 @@ impl RescuedService {
 
     /// The place of the copy of the program. One that exists counts, since a version may change the mount.
     fn copy(&self) -> PathBuf {
-        let (usual, second) = (self.directory().path("rescue"), Path::new(SECOND_DIRECTORY).join(self.name("program")));
+        let usual = self.directory().path("rescue");
+        let second = Path::new(SECOND_DIRECTORY).join(format!("{}.program", self.timer().0));
         let disk = rustix::fs::statvfs(self.host_dir.path());
         let is_noexec = disk.is_ok_and(|disk| disk.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC));
         if !usual.exists() && (is_noexec || second.exists()) { second } else { usual }
@@ -125,32 +111,18 @@ impl RescuedService {
             "--program",
             &program,
         ];
-        let header = "# mgmt removes this unit when the new version is verified or rolled back.\n[Unit]\nDescription=Roll back if mgmt does not start with a new version\n";
-        let service = format!(
-            "{header}[Service]\nType=oneshot\nLogLevelMax=notice\nExecStart={}\n",
-            words.map(unit_word).join(" ")
-        );
-        let timer = format!(
-            "{header}[Timer]\nOnActiveSec={TIMER_INTERVAL_S}\nOnUnitInactiveSec={TIMER_INTERVAL_S}\nAccuracySec=1\n[Install]\nWantedBy=timers.target\n"
-        );
         tokio::task::block_in_place(|| {
             let directory = copy.parent().unwrap_or(&copy);
             create_private_directories(directory).map_err(|error| Failure::path("create", directory, &error))?;
-            copy_program(Path::new(RUNNING_PROGRAM), &copy, 0o700)?;
-            [("service", service), ("timer", timer)].iter().try_for_each(|(ending, text)| {
-                let path = Path::new(UNIT_DIRECTORY).join(self.name(ending));
-                replace_file(&path, 0o644, Durability::Durable, |file| file.write_all(text.as_bytes()))
-                    .map(drop)
-                    .map_err(|error| Failure::path("write", &path, &error))
-            })
+            copy_program(Path::new(RUNNING_PROGRAM), &copy, 0o700)
         })?;
         // A copy that cannot run would show only when the rescue is needed.
-        Tool::new(copy_path)
+        Tool::new(copy_path.clone())
             .arg("--version")
             .run_successfully()
             .await
             .map_err(|fault| Failure::new(Exit::Unavailable, fault))?;
-        systemctl(&["enable", "--now", "--", &self.name("timer")]).await
+        self.timer().arm(&words).await
     }
 
     /// Removes the timer and the copy, if they are there.
@@ -158,14 +130,9 @@ impl RescuedService {
     /// # Errors
     /// The disk or systemd fails.
     pub async fn disarm(&self) -> Result<(), Failure> {
-        let [timer, service] = ["timer", "service"].map(|ending| Path::new(UNIT_DIRECTORY).join(self.name(ending)));
-        if timer.exists() {
-            systemctl(&["disable", "--now", "--", &self.name("timer")]).await?;
-        }
-        let remove = |path: &PathBuf| {
-            ignore_missing(std::fs::remove_file(path)).map_err(|error| Failure::path("remove", path, &error))
-        };
-        [timer, service, self.copy()].iter().try_for_each(remove)
+        self.timer().disarm().await?;
+        let copy = self.copy();
+        ignore_missing(std::fs::remove_file(&copy)).map_err(|error| Failure::path("remove", &copy, &error))
     }
 
     /// Puts the copy of the program back, if the installed one differs.
@@ -213,13 +180,5 @@ impl RescuedService {
         systemctl(&["daemon-reload"]).await?;
         systemctl(&["restart", "--no-block", "--", &self.unit]).await?;
         self.disarm().await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_path_stays_one_word_of_a_unit() {
-        assert_eq!(super::unit_word("/a b/%h$X\"\\\nExecStart=x"), r#""/a b/%%h$$X\"\\\nExecStart=x""#);
     }
 }

@@ -20,6 +20,7 @@ use super::signed::text::Signed;
 use crate::action::HostAction;
 use crate::content_hash::ContentHash;
 use crate::plan::entries::PlanEntry;
+use crate::prune::AccessEffects;
 
 /// The longest answer of a host to a question.
 pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -369,6 +370,15 @@ pub struct HostPlan {
     /// A resource that would change sshd's configuration, and notifies nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unloaded_sshd_config: Option<String>,
+    /// Whether the version only revokes people's access, so that health checks and other resources cannot fail it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_revokes: bool,
+    /// The first people who would gain a right, each with those rights.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gains_access: Vec<String>,
+    /// For the host's own verification and rollback.
+    #[serde(skip)]
+    pub access: AccessEffects,
     /// Only older hosts fill it. It stays for the readers of `--json`.
     #[serde(default)]
     pub ssh: Value,

@@ -10,7 +10,7 @@
 //!    If verification fails, the host rolls itself back. [`HostStage`] lists these stages.
 //! 5. When more hosts have failed than the manifest allows, the leader stops the rollout. By default, one failure is
 //!    enough, so a failed canary stops it. Verified hosts keep the new version until an operator runs `mgmt deploy
-//!    back` or deploys another version.
+//!    abort` or deploys another version.
 //!
 //! The records are below `d/SITE/` in the store. A host applies only versions and commands that an operator signed. The
 //! unsigned rollout and permits decide when the host does so, and when it discards its restore points. Hosts of other
@@ -59,7 +59,7 @@ pub enum RolloutState {
     #[serde(rename = "held")]
     Halted,
     /// Hosts failed, the canary did not start, a halt timed out, or an operator stopped the rollout. No further host
-    /// applies the version until an operator runs `mgmt deploy continue`, which is refused after `mgmt deploy back`.
+    /// applies the version until an operator runs `mgmt deploy continue`, which is refused after `mgmt deploy abort`.
     Stopped,
     /// The rollout is complete. Hosts that were offline or join later apply the version without a permit.
     #[default]
@@ -101,7 +101,7 @@ pub struct Rollout {
     pub done: Option<u64>,
     /// The number of operator decisions about this rollout: stop, continue or roll back.
     pub decisions: u32,
-    /// The signed `mgmt deploy back` command, if there was one. Each host that applied the version then rolls back.
+    /// The signed `mgmt deploy abort` command, if there was one. Each host that applied the version then rolls back.
     #[serde(rename = "back")]
     pub abort: Option<SignedText>,
     /// The last state of each earlier rollout. One that is still in progress or halted here was replaced by a newer
@@ -153,7 +153,7 @@ pub struct HostPermit {
 /// A host's progress with one version.
 ///
 /// A successful deploy goes `Planned` → `Applying` → `Verifying` → `Verified`. A failure while applying or verifying
-/// leads to `RollingBack` → `RolledBack`. So does `mgmt deploy back`, even on a verified host, until the rollout is
+/// leads to `RollingBack` → `RolledBack`. So does `mgmt deploy abort`, even on a verified host, until the rollout is
 /// complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

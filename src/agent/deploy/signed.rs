@@ -4,5 +4,6 @@
 pub mod command;
 pub mod keys;
 pub mod manifest;
+pub mod rollback_mark;
 pub mod text;
 pub mod trust;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::control::status::SiteStatus;
@@ -21,7 +22,7 @@ use super::history::ApplyHistory;
 use super::installed_site::{InstalledSite, has_changed_since};
 use super::open_apply::OpenApply;
 use super::site_directory::SiteDirectory;
-use super::store::{ApplyStore, LeftSite, RESTORE_POINT, forget_missing_sites};
+use super::store::{ApplyStore, LeftSite, forget_missing_sites};
 use super::terms::ApplyTerms;
 use super::version::{ApplyOutcome, SiteVersion, VersionResult};
 use crate::change::machine::{ChangeMachine, ChangeStage, FailureDecision, HostStep, restart_failure};
@@ -77,6 +78,8 @@ pub(crate) struct ApplyExecution {
     pub(crate) report: Option<FinalReport>,
     /// The operator's answer, with their name.
     pub(crate) decision: Option<(FailureDecision, String)>,
+    /// What a run over SSH has found out about an apply that is still open when the run ends.
+    pub(crate) findings: ApplyFindings,
 }
 
 pub(crate) struct LocalApplies {
@@ -97,33 +100,40 @@ pub(crate) struct LocalApplies {
 impl LocalApplies {
     /// Reads the history. If an apply has to be rolled back, this restores the host and points the settings to the
     /// previous graph, so that the failed one never runs again.
-    pub(crate) async fn open(settings: &mut RunSettings, host: &HostServices) -> Result<Self, Failure> {
-        let (orders, order_queue) = mpsc::channel(1);
+    pub(crate) async fn open(settings: &mut RunSettings, host: &HostServices) -> Result<Arc<Self>, Failure> {
         let store = ApplyStore::new(&settings.host_directory);
         let site = settings.service.as_ref().map(|start| SiteDirectory::of(&start.source));
-        let history = match site.as_ref().map(|_| store.load()) {
-            Some(Err(failure)) if failure.exit == Exit::Outdated => return Err(failure),
-            Some(Err(failure)) => {
+        let history = if site.is_some() { Self::load_history(&store)? } else { ApplyHistory::default() };
+        let applies = Self { site, timer_divisor: settings.timer_divisor, ..Self::new(store, history) };
+        if let Some(open) = applies.open_apply() {
+            applies.resume(&open, settings, host).await;
+        }
+        Ok(Arc::new(applies))
+    }
+
+    /// Only a history that is too new is an error.
+    pub(super) fn load_history(store: &ApplyStore) -> Result<ApplyHistory, Failure> {
+        match store.load() {
+            Err(failure) if failure.exit != Exit::Outdated => {
                 tracing::warn!("{failure}");
-                ApplyHistory::default()
+                Ok(ApplyHistory::default())
             }
-            Some(Ok(history)) => history,
-            None => ApplyHistory::default(),
-        };
-        let applies = Self {
+            result => result,
+        }
+    }
+
+    pub(super) fn new(store: ApplyStore, history: ApplyHistory) -> Self {
+        let (orders, order_queue) = mpsc::channel(1);
+        Self {
             store,
-            site,
-            timer_divisor: settings.timer_divisor,
+            site: None,
+            timer_divisor: TimerDivisor::NONE,
             history: Mutex::new(history),
             execution: Mutex::default(),
             changed: Notify::new(),
             orders,
             order_queue: Mutex::new(Some(order_queue)),
-        };
-        if let Some(open) = applies.open_apply() {
-            applies.resume(&open, settings, host).await;
         }
-        Ok(applies)
     }
 
     async fn resume(&self, open: &OpenApply, settings: &mut RunSettings, host: &HostServices) {
@@ -137,7 +147,7 @@ impl LocalApplies {
             return;
         }
         self.update_or_warn(|open| open.starts += 1);
-        let point = self.store.0.path(RESTORE_POINT);
+        let point = self.store.directory.path(self.store.restore_point());
         if open.terms.can_roll_back()
             && failure.is_none()
             && ChangeMachine::before_start(open.stage) == Some(HostStep::OpenRestorePoint)
@@ -166,7 +176,7 @@ impl LocalApplies {
         let mut history = self.history.lock().clone();
         forget_missing_sites(&mut history);
         let is_in_place = |version: &SiteVersion| self.site.iter().any(|site| version.directory.is_at(&site.path));
-        if history.open.is_none() && !history.active_version().is_some_and(is_in_place) {
+        if self.site.is_some() && history.open.is_none() && !history.active_version().is_some_and(is_in_place) {
             history.active = None;
         }
         history
@@ -201,7 +211,7 @@ impl LocalApplies {
         self.change(|known| *known = history)
     }
 
-    fn change(&self, change: impl FnOnce(&mut ApplyHistory)) -> Result<(), Failure> {
+    pub(super) fn change(&self, change: impl FnOnce(&mut ApplyHistory)) -> Result<(), Failure> {
         let mut history = self.history.lock();
         change(&mut history);
         self.changed.notify_waiters();
@@ -228,7 +238,7 @@ impl LocalApplies {
     /// Restores the host, the site and the pauses.
     pub(crate) async fn restore(&self) {
         let Some(open) = self.open_apply() else { return };
-        let pauses = PauseFile::in_directory(self.store.0.host_directory()).in_force().unwrap_or_default();
+        let pauses = PauseFile::in_directory(self.store.directory.host_directory()).in_force().unwrap_or_default();
         let remarks = self.store.restore(&open, &pauses).await;
         self.add_remarks(remarks);
     }
@@ -260,6 +270,13 @@ impl LocalApplies {
             result = VersionResult::Failed;
         }
         let left = block_in_place(|| self.store.enter(&mut history, &open, result));
+        let restored_access = self.store.directory.restored_access();
+        block_in_place(|| match result {
+            VersionResult::RolledBack => {}
+            _ if open.is_manual_rollback => restored_access.add_manual_rollback(&open.terms.access),
+            VersionResult::Failed => {}
+            VersionResult::Verified | VersionResult::Unverified => restored_access.keep_version(&open.terms.access),
+        });
         let outcome = ApplyOutcome {
             serial: history.serial,
             version: open.version.number,
@@ -315,7 +332,7 @@ impl LocalApplies {
     /// The files in the site directory that were edited or added since mgmt installed it. Blocks.
     pub(crate) fn hand_edits(&self, managed: &[PathBuf]) -> Vec<PathBuf> {
         let Some(SiteDirectory { path, .. }) = &self.site else { return Vec::new() };
-        let Some(record) = InstalledSite::find(path, self.store.0.host_directory()) else { return Vec::new() };
+        let Some(record) = InstalledSite::find(path, self.store.directory.host_directory()) else { return Vec::new() };
         let installed_ms = self.installed().filter(|(it, _)| it.hash.is_some()).map_or(0, |(it, _)| it.time_ms);
         record.edits(path, managed, installed_ms).unwrap_or_else(|error| {
             tracing::warn!("cannot look for edits in {}: {error}", path.display());

@@ -2,6 +2,7 @@
 //!
 //! These numbers are local to the host, and have nothing to do with those of deploys.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use mgmt_mesh::messages::abridged;
@@ -29,6 +30,9 @@ pub struct ApplyHistory {
     /// The files that kept applies changed, and that their services have not read since.
     #[serde(default)]
     pub unloaded: Vec<UnloadedFile>,
+    /// The resources that failed in the last apply that was kept. Only a host without an agent needs to remember them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failing: BTreeSet<String>,
 }
 
 impl ApplyHistory {

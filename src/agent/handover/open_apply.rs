@@ -17,12 +17,13 @@ use super::version::{LoginOutcome, SiteVersion};
 use crate::change::login_groups::LoginGroups;
 use crate::change::machine::ChangeStage;
 use crate::change::notes::{LoginState, LoginVerdict};
+use crate::service::index::StoredId;
 use crate::service::pauses::{BootMoment, HostPause};
 
 /// How long "Roll back?" waits for an answer.
 pub(crate) const QUESTION_TIME: Duration = Duration::from_secs(60);
 /// How long the operator has to log in again.
-pub(crate) const LOGIN_TIME: Duration = Duration::from_secs(120);
+pub const LOGIN_TIME: Duration = Duration::from_secs(120);
 
 /// What a rollback returns to, besides the restore point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,9 @@ pub(crate) struct PreviousSite {
     /// The pauses that the apply ended or marked, as they were before.
     pub(crate) pauses: Vec<HostPause>,
     pub(crate) login_groups: Option<LoginGroups>,
+    /// Over SSH: the refreshes that were pending.
+    #[serde(default)]
+    pub(crate) refreshes: BTreeSet<StoredId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +66,9 @@ pub struct OpenApply {
     pub(crate) soak: Option<Duration>,
     pub(crate) login: Option<LoginState>,
     pub(crate) is_login_confirmed: bool,
+    /// Why the login of `mgmt apply --ssh` failed.
+    #[serde(default)]
+    pub(crate) login_failure: Option<String>,
     /// The start and the length of the present wait for the operator.
     pub(crate) deadline: Option<(BootMoment, Duration)>,
     /// Why verification failed.
@@ -99,6 +106,49 @@ pub fn time_left_text(left: Duration) -> String {
 }
 
 impl OpenApply {
+    /// An apply that is about to switch from `previous` to the site at `staged`.
+    pub(crate) fn new(
+        version: SiteVersion,
+        terms: ApplyTerms,
+        policy: SitePolicy,
+        site: SiteDirectory,
+        staged: PathBuf,
+        previous: PreviousSite,
+    ) -> Self {
+        Self {
+            by: version.by.clone().unwrap_or_default(),
+            version,
+            login: terms.awaits_operator().then_some(LoginState::Expected),
+            terms,
+            is_manual_rollback: false,
+            policy,
+            site,
+            staged,
+            previous,
+            ignored: BTreeSet::new(),
+            stage: ChangeStage::Applying,
+            began: BootMoment::now(),
+            starts: 0,
+            applied: None,
+            soak: None,
+            is_login_confirmed: false,
+            login_failure: None,
+            deadline: None,
+            reason: None,
+            remarks: Vec::new(),
+        }
+    }
+
+    /// Whether a failure of this resource has nothing to do with the change.
+    pub(crate) fn ignores(&self, resource: &str) -> bool {
+        self.ignored.contains(resource) || self.terms.is_unrelated(resource)
+    }
+
+    /// Whether verification has no result yet.
+    pub(crate) const fn is_undecided(&self) -> bool {
+        matches!(self.stage, ChangeStage::Applying | ChangeStage::Soaking)
+    }
+
     /// The time until the present wait for the operator ends.
     pub(crate) fn time_left(&self, now: &BootMoment) -> Option<Duration> {
         self.deadline.as_ref().map(|(start, length)| length.saturating_sub(now.since(start)))
@@ -117,7 +167,7 @@ impl OpenApply {
 
     /// Whether `mgmt confirm` would count as the login test now.
     pub fn awaits_login(&self) -> bool {
-        matches!(self.stage, ChangeStage::Applying | ChangeStage::Soaking)
+        self.is_undecided()
             && matches!(self.login, Some(LoginState::Expected | LoginState::Due))
             && !self.is_login_confirmed
     }
@@ -165,8 +215,13 @@ impl OpenApply {
     pub(crate) fn login_verdict(&self, now: &BootMoment) -> LoginVerdict {
         match &self.deadline {
             _ if self.is_login_confirmed => LoginVerdict::Released(LoginState::Works),
+            _ if let Some(why) = &self.login_failure => LoginVerdict::Lost(format!("a new SSH login failed: {why}")),
             Some((start, length)) if now.since(start) >= *length => {
-                LoginVerdict::Lost(format!("no new SSH login was confirmed within {}", time_left_text(*length)))
+                let time = time_left_text(*length);
+                LoginVerdict::Lost(match self.terms.login {
+                    LoginTerms::Contact => format!("the SSH connection was lost, and did not return within {time}"),
+                    _ => format!("no new SSH login was confirmed within {time}"),
+                })
             }
             _ => LoginVerdict::Pending,
         }
@@ -176,8 +231,9 @@ impl OpenApply {
         match (self.terms.login, self.login) {
             (LoginTerms::Unaffected, _) => LoginOutcome::Unaffected,
             (LoginTerms::LockoutAccepted, _) => LoginOutcome::LockoutAccepted,
-            (_, Some(LoginState::Works)) => LoginOutcome::Tested,
             (_, Some(LoginState::Lost)) => LoginOutcome::Lost,
+            (LoginTerms::Contact, _) => LoginOutcome::Unaffected,
+            (_, Some(LoginState::Works)) => LoginOutcome::Tested,
             _ => LoginOutcome::Untested,
         }
     }

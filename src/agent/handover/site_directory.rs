@@ -44,6 +44,11 @@ impl SiteDirectory {
         Self { path: settings.site_directory(), setting_file: settings.drop_in_directory().join(SETTING_FILE) }
     }
 
+    /// A site that no setting selects, because no agent runs it.
+    pub(crate) const fn without_setting(path: PathBuf) -> Self {
+        Self { path, setting_file: PathBuf::new() }
+    }
+
     fn parent(&self) -> &Path {
         self.path.parent().expect("it lies beside the settings file")
     }

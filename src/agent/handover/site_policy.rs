@@ -1,5 +1,5 @@
-//! The part of a site's `deploy` key that also holds for `mgmt apply --agent`: health checks, undo commands and the time
-//! limit.
+//! The part of a site's `deploy` key that also holds for `mgmt apply --agent` and `--ssh`: health checks, undo commands
+//! and the time limit.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,6 +11,9 @@ use mgmt_site::host_choice::{HostLabels, HostSelector};
 use mgmt_site::site_files::{is_graph_member, list_directory};
 use serde::{Deserialize, Serialize};
 
+use super::terms::ApplyTerms;
+use crate::change::checks::run_check;
+
 /// Without `deploy.limit`, a change that can be rolled back fails if it is still being applied after this time.
 const DEFAULT_LIMIT: Duration = Duration::from_secs(30 * 60);
 
@@ -19,7 +22,7 @@ pub(crate) struct HealthCheck {
     pub(crate) command: String,
     /// Whether it is expected to pass before the change too.
     pub(crate) before: bool,
-    /// Whether it already failed before the change, so that a rollback would not help.
+    /// Whether a rollback would not help: the check already failed before, or the change only revokes access.
     pub(crate) is_excused: bool,
 }
 
@@ -57,7 +60,33 @@ impl SitePolicy {
         })
     }
 
-    pub(crate) fn has_check(&self, command: &str) -> bool {
+    /// Runs the checks before a change, and excuses those that already fail. `previous` reads the replaced policy.
+    pub(crate) async fn prepare_checks(&mut self, terms: &ApplyTerms, previous: impl FnOnce() -> Option<Self>) {
+        if !terms.runs_checks {
+            self.has_skipped_checks = !std::mem::take(&mut self.checks).is_empty();
+        }
+        if terms.only_revokes() {
+            return self.checks.iter_mut().for_each(|check| check.is_excused = true);
+        }
+        for check in self.checks.iter_mut().filter(|check| check.before) {
+            check.is_excused = run_check(&check.command).await.is_err();
+        }
+        if !self.checks.iter().any(|check| check.is_excused) {
+            return;
+        }
+        let Some(previous) = previous() else { return };
+        // A check that replaces a passing one, for example with another port, cannot be expected to pass beforehand.
+        let mut replaces_passing_check = false;
+        for replaced in previous.checks.iter().filter(|check| !self.has_check(&check.command)) {
+            replaces_passing_check |= run_check(&replaced.command).await.is_ok();
+        }
+        if replaces_passing_check {
+            let new = self.checks.iter_mut().filter(|check| !previous.has_check(&check.command));
+            new.for_each(|check| check.is_excused = false);
+        }
+    }
+
+    fn has_check(&self, command: &str) -> bool {
         self.checks.iter().any(|check| check.command == command)
     }
 }

@@ -1,9 +1,10 @@
-//! The files of `mgmt apply --agent`: its history, its restore point, and the earlier sites. All functions block.
+//! The files of `mgmt apply --agent` and `--ssh`: the history, the restore point, and the earlier sites. All functions block.
 //!
 //! | path | holds |
 //! | --- | --- |
 //! | `STATE/deploy/apply` | the [`ApplyHistory`] |
 //! | `STATE/deploy/apply-before/` | the restore point of the open apply |
+//! | `STATE/deploy/ssh-apply`, `ssh-apply-before/` | the same for `--ssh`, which keeps no earlier site |
 //! | `/etc/mgmt/.sites/N/` | the site of version N, if it is mgmt's own, unedited copy |
 //! | `/etc/mgmt/site.before-N/` | any other replaced site. mgmt never deletes it |
 
@@ -22,7 +23,13 @@ use crate::change::directory::{ChangeDirectory, Rollback};
 use crate::change::rescue::RescuedChange;
 use crate::service::pauses::{HostPause, PauseFile};
 
-pub(crate) const RESTORE_POINT: &str = "apply-before";
+/// How a site gets to the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ApplyRoute {
+    Agent,
+    /// A run that ends with the change applies it.
+    Ssh,
+}
 
 /// What to do with the site that an apply leaves behind.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,16 +43,35 @@ pub(crate) enum LeftSite {
 }
 
 #[derive(Debug, Clone)]
-pub struct ApplyStore(pub(crate) ChangeDirectory);
+pub struct ApplyStore {
+    pub(crate) directory: ChangeDirectory,
+    pub(crate) route: ApplyRoute,
+}
 
 impl ApplyStore {
     /// The files in this state directory.
     pub fn new(host_directory: &Path) -> Self {
-        Self(ChangeDirectory::new(host_directory))
+        Self { directory: ChangeDirectory::new(host_directory), route: ApplyRoute::Agent }
+    }
+
+    pub(crate) fn for_ssh(host_directory: &Path) -> Self {
+        Self { route: ApplyRoute::Ssh, ..Self::new(host_directory) }
+    }
+
+    /// Its name in the folder.
+    pub(crate) const fn restore_point(&self) -> &'static str {
+        match self.route {
+            ApplyRoute::Agent => "apply-before",
+            ApplyRoute::Ssh => "ssh-apply-before",
+        }
     }
 
     pub(crate) fn file(&self) -> StateFile<ApplyHistory> {
-        StateFile::new(self.0.path("apply"), 1, Damage::Discard("`mgmt rollback` no longer knows the earlier sites"))
+        let (name, loss) = match self.route {
+            ApplyRoute::Agent => ("apply", "`mgmt rollback` no longer knows the earlier sites"),
+            ApplyRoute::Ssh => ("ssh-apply", "An interrupted apply is not rolled back"),
+        };
+        StateFile::new(self.directory.path(name), 1, Damage::Discard(loss))
     }
 
     /// The history, without the places of kept sites that somebody has removed.
@@ -59,21 +85,26 @@ impl ApplyStore {
     }
 
     pub(crate) fn save(&self, history: &ApplyHistory) -> Result<(), Failure> {
-        let folder = self.0.path("");
+        let folder = self.directory.path("");
         create_private_directories(&folder).map_err(|error| Failure::path("create", &folder, &error))?;
         Ok(self.file().save(history)?)
     }
 
     /// Puts back the host's files, the site, the pauses and the `graph` setting. Returns remarks. Can be repeated.
     pub(crate) async fn restore(&self, open: &OpenApply, pauses: &[HostPause]) -> Vec<String> {
+        let (title, sent_site) = match self.route {
+            ApplyRoute::Agent => (format!("version {}", open.version.number), None),
+            ApplyRoute::Ssh => (format!("the apply by {}", open.by), Some(&*open.site.path)),
+        };
         let rollback = Rollback {
-            restore_point: RESTORE_POINT,
-            version: open.version.number,
+            restore_point: self.restore_point(),
+            title: &title,
+            sent_site,
             login_groups: open.previous.login_groups.as_ref(),
             undo_commands: &open.policy.undo,
         };
         // The graph may have written within its own site, so the files come first.
-        let mut remarks = self.0.roll_back(&rollback, pauses).await;
+        let mut remarks = self.directory.roll_back(&rollback, pauses).await;
         let result = restore_site(open).and_then(|()| open.site.restore_setting(open.previous.setting.as_deref()));
         let problems = [result.err(), self.restore_pauses(&open.previous.pauses).err()];
         remarks.extend(problems.into_iter().flatten().map(|failure| format!("not restored: {failure}")));
@@ -84,7 +115,7 @@ impl ApplyStore {
         if earlier.is_empty() {
             return Ok(());
         }
-        PauseFile::in_directory(self.0.host_directory()).change(|pauses| {
+        PauseFile::in_directory(self.directory.host_directory()).change(|pauses| {
             pauses.retain(|pause| !earlier.iter().any(|old| old.began_with(pause)));
             let missing = earlier.iter().filter(|old| !pauses.iter().any(|pause| pause.is_same(old)));
             pauses.extend(missing.cloned().collect::<Vec<_>>());
@@ -103,7 +134,7 @@ impl ApplyStore {
             return self.inspect(open);
         }
         let mut left = self.inspect(open);
-        let previous = history.active.filter(|number| *number != version.number);
+        let previous = history.active.filter(|number| *number != version.number && self.route == ApplyRoute::Agent);
         if let Some(previous) = previous.and_then(|number| history.version_mut(number)) {
             if open.is_manual_rollback && previous.number > version.number {
                 previous.result = VersionResult::RolledBack;
@@ -128,7 +159,10 @@ impl ApplyStore {
 
     /// Whether the staged site may be deleted.
     pub(crate) fn inspect(&self, open: &OpenApply) -> LeftSite {
-        match is_own_copy(&open.staged, self.0.host_directory(), &open.previous.managed) {
+        if self.route == ApplyRoute::Ssh {
+            return if open.staged.exists() { LeftSite::Discard } else { LeftSite::Missing };
+        }
+        match is_own_copy(&open.staged, self.directory.host_directory(), &open.previous.managed) {
             Ok(None) => LeftSite::Missing,
             Ok(Some(true)) => LeftSite::Discard,
             Ok(Some(false)) => LeftSite::Stays,
@@ -141,8 +175,8 @@ impl ApplyStore {
 
     /// Removes what a finished apply no longer needs. A failure only wastes space.
     pub(crate) fn clean_up(&self, history: &ApplyHistory, open: &OpenApply, left: &LeftSite) {
-        if let Err(error) = self.0.discard(RESTORE_POINT) {
-            tracing::warn!("cannot remove {}: {error}", self.0.path(RESTORE_POINT).display());
+        if let Err(error) = self.directory.discard(self.restore_point()) {
+            tracing::warn!("cannot remove {}: {error}", self.directory.path(self.restore_point()).display());
         }
         if let Err(error) = shelve(history, open, left) {
             tracing::warn!("cannot clean up {}: {error}", open.site.shelf().display());

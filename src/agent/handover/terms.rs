@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::change::machine::Protection;
+use crate::prune::AccessEffects;
 use crate::service::index::StoredId;
 
 /// How long the host must stay healthy by default. Most services that fail on a bad configuration do so by then.
@@ -32,6 +33,8 @@ pub enum LoginTerms {
     Unaffected,
     /// The change is kept only after a new login.
     Test,
+    /// The change is kept only if `mgmt apply --ssh` still reaches the host, over any connection.
+    Contact,
     /// The plan affects access, but no login can be tested.
     Untested,
     LockoutAccepted,
@@ -61,6 +64,7 @@ pub struct ApplyTerms {
     pub login: LoginTerms,
     /// The planned changes that a rollback would not undo.
     pub irreversible: BTreeSet<StoredId>,
+    pub access: AccessEffects,
     /// The resources under an `undo` or `edit` pause whose declaration has changed since the pause began.
     pub corrected: BTreeSet<StoredId>,
     /// Whether the operator agreed to end the pauses of those resources.
@@ -74,6 +78,21 @@ impl ApplyTerms {
             OnFailure::Ask | OnFailure::RollBack if self.only_changes_files => Protection::RestorePoint,
             OnFailure::Ask | OnFailure::RollBack => Protection::Rescue,
         }
+    }
+
+    /// Whether the plan only revokes people's access, so that health checks cause no rollback.
+    pub const fn only_revokes(&self) -> bool {
+        self.access.revocations.is_some()
+    }
+
+    /// Whether the plan only revokes access, and this resource has no part in that.
+    pub(crate) fn is_unrelated(&self, resource: &str) -> bool {
+        self.access.revocations.as_ref().is_some_and(|own| !own.contains(resource))
+    }
+
+    /// Whether the change is kept only after the operator has proved to have access.
+    pub const fn awaits_operator(&self) -> bool {
+        matches!(self.login, LoginTerms::Test | LoginTerms::Contact) && self.can_roll_back()
     }
 
     pub const fn can_roll_back(&self) -> bool {

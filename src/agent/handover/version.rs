@@ -101,3 +101,42 @@ pub struct ApplyOutcome {
     /// Where the replaced site is now, if it may hold work that exists nowhere else.
     pub kept: Option<PathBuf>,
 }
+
+/// The key `verification` of `--json`.
+#[derive(Debug, Serialize)]
+pub struct VerificationRecord<'a> {
+    /// Applies over SSH have no version numbers.
+    #[serde(flatten)]
+    versions: Option<VersionNumbers>,
+    result: VersionResult,
+    reason: Option<&'a str>,
+    login: LoginOutcome,
+    unverified: &'a [String],
+    not_undone: &'a [String],
+    remarks: &'a [String],
+}
+
+#[derive(Debug, Serialize)]
+struct VersionNumbers {
+    version: u64,
+    active_version: Option<u64>,
+}
+
+impl<'a> VerificationRecord<'a> {
+    pub fn new(outcome: &'a ApplyOutcome) -> Self {
+        let versions = VersionNumbers { version: outcome.version, active_version: outcome.active_version };
+        Self { versions: Some(versions), ..Self::without_versions(outcome) }
+    }
+
+    pub fn without_versions(outcome: &'a ApplyOutcome) -> Self {
+        Self {
+            versions: None,
+            result: outcome.result,
+            reason: outcome.reason.as_deref(),
+            login: outcome.login,
+            unverified: &outcome.unverified,
+            not_undone: &outcome.not_undone,
+            remarks: &outcome.remarks,
+        }
+    }
+}

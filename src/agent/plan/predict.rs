@@ -28,6 +28,10 @@ pub enum PlannedResult {
         summary: Option<String>,
         /// Whether `meta.noop` prevents the change.
         noop: bool,
+        /// The check's warnings about the change.
+        warnings: Vec<String>,
+        /// Whether a rollback undoes this change, regardless of its kind.
+        is_restorable: bool,
     },
     /// Cannot be predicted.
     Unknown {
@@ -66,7 +70,7 @@ impl PlanAnswer {
 impl PlannedResult {
     /// A change without contents.
     pub(super) const fn change(drift: String, noop: bool) -> Self {
-        Self::WouldChange { drift, change: None, summary: None, noop }
+        Self::WouldChange { drift, change: None, summary: None, noop, warnings: Vec::new(), is_restorable: false }
     }
 
     pub const fn answer(&self) -> PlanAnswer {
@@ -193,7 +197,11 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
                 Some(why) => format!("{}; {NO_UNDO}: {why}", drift.sensitive_text()),
                 None => drift.sensitive_text(),
             };
-            let result = PlannedResult::WouldChange { drift: text + remark, change, summary, noop };
+            let warnings =
+                if is_sensitive { Vec::new() } else { drift.warnings().iter().map(|it| blank(it)).collect() };
+            let is_restorable = drift.is_restorable();
+            let result =
+                PlannedResult::WouldChange { drift: text + remark, change, summary, noop, warnings, is_restorable };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }
         Err(fault) if fault.forecast().is_some() => {

@@ -3,6 +3,7 @@
 //! It belongs to pruning because removals end access too, and because [`LocalView`] predicts the files of the host.
 
 mod findings;
+mod revocation;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole};
 use mgmt_resources::remnants::access::AccessFile;
 use mgmt_resources::remnants::administrators::AccessOutlook;
+use mgmt_resources::remnants::administrators::grants::GrantChanges;
 use mgmt_resources::traits::Subject;
 
 use super::decide::{HostChange, Remnant, Verdict};
@@ -22,6 +24,8 @@ use super::described::{PruneInput, PruneOptions};
 use super::host_view::LocalView;
 pub use findings::AccessReview;
 use findings::{AccessComparison, AccessState};
+pub use revocation::AccessEffects;
+use revocation::is_about_accounts;
 
 /// Besides the files of sshd and sudo, what decides whether a login works. The firewall kinds write below these too.
 const LOGIN_PATHS: [&str; 18] = [
@@ -114,10 +118,11 @@ impl AccessChanges {
         self.pruned.extend(pruned.map(|remnant| remnant.entry.object.clone()));
     }
 
-    /// `changing` are the resources that the plan changes. Blocks.
+    /// `changing` are the resources that the plan changes, and `failing` those of them that already fail. Blocks.
     pub fn review(
         &self,
         changing: &[&Id],
+        failing: &BTreeSet<Id>,
         graph: &Graph,
         relations: &[ResourceRelations],
         host: &Arc<HostServices>,
@@ -127,7 +132,8 @@ impl AccessChanges {
         let (accounts, others): (Vec<_>, Vec<_>) =
             changing.iter().filter_map(|id| relations_of(id)).partition(|it| is_about_accounts(it));
         let changed = self.declared.iter().filter(|(id, _)| changing.contains(id)).map(|(_, object)| object);
-        let objects: Vec<_> = changed.chain(&self.pruned).collect();
+        let changed: Vec<_> = changed.collect();
+        let objects: Vec<_> = changed.iter().copied().chain(&self.pruned).collect();
         let keys = self.keys_directory(host);
         let mut paths =
             others.iter().flat_map(|it| it.written_paths().chain(it.also_owns.iter().map(PathBuf::as_path)));
@@ -139,8 +145,10 @@ impl AccessChanges {
         let changes_keys =
             || others.iter().flat_map(|it| it.written_paths()).any(|path| AccessFile::at(path).is_some());
         let changes_accounts = !accounts.is_empty() || objects.iter().any(|object| account_of(object).is_some());
+        let own_changes = changing.iter().copied().filter(|id| !failing.contains(id));
         if !needs_login_test && !changes_accounts && !changes_keys() {
-            return AccessReview::default();
+            let effects = AccessEffects::new(GrantChanges::default(), own_changes, graph, relations);
+            return AccessReview { effects, ..AccessReview::default() };
         }
         let view = LocalView::new(host, graph, relations);
         let removes = |name: &str| {
@@ -157,7 +165,25 @@ impl AccessChanges {
             missing_shell: self.missing_shell(&accounts, &others, host),
             reloads_sshd: objects.iter().any(|it| matches!(&it.evidence, Evidence::Unit(unit) if is_ssh_unit(unit))),
         };
-        AccessReview { needs_login_test, ..comparison.review() }
+        let effects = AccessEffects::new(self.grant_changes(&view, changed, &accounts), own_changes, graph, relations);
+        AccessReview { needs_login_test, effects, ..comparison.review() }
+    }
+
+    /// `changed` are the objects of the resources that the plan changes.
+    fn grant_changes(
+        &self,
+        view: &LocalView<'_>,
+        changed: Vec<&ManagedObject>,
+        declared: &[&ResourceRelations],
+    ) -> GrantChanges {
+        let change = HostChange { going: self.pruned.iter().collect(), new: Some(changed) };
+        let result = view.with_access(&change, |after| {
+            GrantChanges::between(&AccessOutlook::present(view.host), &AccessOutlook { declared, ..*after })
+        });
+        result.unwrap_or_else(|error| {
+            tracing::warn!("cannot tell which access the plan revokes: {error}");
+            GrantChanges::default()
+        })
     }
 
     /// `accounts` and `others` are the resources that the plan changes. Any of the latter, except for a file elsewhere or
@@ -203,10 +229,4 @@ impl AccessChanges {
         };
         SSH_UNITS.iter().any(is_turned_off) && !SSH_UNITS.iter().any(stays_on)
     }
-}
-
-/// Whether the resource is a user or a group. All of those list the account files among their paths.
-fn is_about_accounts(relations: &ResourceRelations) -> bool {
-    relations.traits.subject == Subject::Account
-        || relations.also_writes.iter().any(|path| path == Path::new("/etc/group"))
 }

@@ -368,36 +368,65 @@ impl Ledger {
     /// those are pruned. Whatever the failed version only adopted, such as a pre-existing SSH key, is forgotten.
     ///
     /// An agent that `mgmt run` started is no service. Its graph is the one in `deploy_directory`.
-    pub(super) fn roll_back_to(&mut self, mut before: Self, deploy_directory: &Path) {
+    pub(super) fn roll_back_to(&mut self, before: Self, deploy_directory: &Path) {
         let service_of = |ledger: &Self| {
             let graphs = ledger.graphs.iter().filter(|(_, it)| it.is_service || it.path.starts_with(deploy_directory));
             graphs.max_by_key(|(_, it)| it.is_service).map(|(number, _)| *number)
         };
         let Some(own) = service_of(self) else { return };
-        let former = service_of(&before);
-        if let Some(record) = former.and_then(|number| before.graphs.remove(&number)) {
-            self.graphs.insert(own, record);
+        let continued = BTreeMap::from_iter(service_of(&before).map(|former| (former, own)));
+        self.restore_graphs(before, &[own].into(), &continued);
+        self.version = RESTORED_VERSION;
+        self.before_version.clear();
+    }
+
+    /// The same for the graphs that `mgmt apply --ssh` ran from `site`. All of its sites share that directory.
+    pub(super) fn roll_back_sent_to(&mut self, before: Self, site: &Path) {
+        let sent = |ledger: &Self| {
+            let graphs = ledger.graphs.iter().filter(|(_, graph)| graph.path.starts_with(site));
+            graphs.map(|(number, _)| *number).collect::<BTreeSet<_>>()
+        };
+        let failed = sent(self);
+        // The failed site may have continued or replaced a graph from another path, such as that of a removed agent.
+        let is_affected = |number: &&GraphNumber| failed.contains(number) || !self.graphs.contains_key(number);
+        let continued = before.graphs.keys().filter(is_affected).map(|number| (*number, *number)).collect();
+        self.restore_graphs(before, &failed, &continued);
+    }
+
+    /// `continued` maps the numbers of the graphs in `before` to the numbers that they get.
+    fn restore_graphs(
+        &mut self,
+        mut before: Self,
+        failed: &BTreeSet<GraphNumber>,
+        continued: &BTreeMap<GraphNumber, GraphNumber>,
+    ) {
+        for (former, own) in continued {
+            self.graphs.extend(before.graphs.remove(former).map(|record| (*own, record)));
         }
         for entry in self.entries.values_mut().filter(|entry| entry.origin == Origin::PreExisting) {
-            entry.drop_claim(own);
+            entry.claims.retain(|claim| !failed.contains(&claim.graph));
         }
         for (name, mut entry) in before.entries {
-            let Some(claim) = former.and_then(|number| entry.claim(number)).cloned() else { continue };
-            entry.claims.clear();
+            let claims = std::mem::take(&mut entry.claims).into_iter();
+            let claims: Vec<_> = claims.filter_map(|claim| Some((*continued.get(&claim.graph)?, claim.left))).collect();
+            if claims.is_empty() {
+                continue;
+            }
             if let Some(present) = self.entries.remove(&name) {
                 // Other graphs keep their claims.
                 entry.claims = present.claims;
+                entry.claims.retain(|claim| !failed.contains(&claim.graph));
                 // A setting that only the failed version had may still be in effect.
                 if present.object.file().is_none() {
                     entry.object.settings = present.object.settings;
                 }
             }
-            entry.set_claim(own, claim.left.map(|departure| *departure));
+            for (graph, left) in claims {
+                entry.set_claim(graph, left.map(|departure| *departure));
+            }
             self.entries.insert(name, entry);
         }
         self.graphs.values_mut().for_each(|graph| graph.shortcut = None);
-        self.version = RESTORED_VERSION;
-        self.before_version.clear();
         self.tidy();
     }
 

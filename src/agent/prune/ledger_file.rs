@@ -121,8 +121,11 @@ impl LedgerFile {
     }
 
     /// See [`Ledger::roll_back_to`]. A restore point of 0.3.0 has no copy, and the ledger then undoes the version itself.
-    pub(crate) fn restore_copy(&self, restore_point: &Path) -> Result<(), Failure> {
+    pub(crate) fn restore_copy(&self, restore_point: &Path, sent_site: Option<&Path>) -> Result<(), Failure> {
         let Some(before) = Self::in_directory(restore_point).file().load()? else { return Ok(()) };
+        if let Some(site) = sent_site {
+            return self.change(|ledger| ledger.roll_back_sent_to(before.ledger, &normalize_path(site)));
+        }
         let deploy_directory =
             RealPaths::default().of_target(&normalize_path(restore_point.parent().unwrap_or(restore_point)));
         self.change(|ledger| ledger.roll_back_to(before.ledger, &deploy_directory))

@@ -1,10 +1,11 @@
-//! Executes the steps of [`crate::change`] in the agent. [`host`] has those that deploys and `mgmt apply --agent` share,
-//! and the other modules execute the latter.
+//! Executes the steps of [`crate::change`] in the agent. [`host`] has those that all changes share, and the other
+//! modules execute `mgmt apply --agent` and `--ssh`.
 
 mod begin;
 mod health;
 pub(super) mod host;
 mod local;
+pub(super) mod sent;
 
 use std::sync::Arc;
 

@@ -85,7 +85,7 @@ pub(crate) struct AgentControlHandler {
     pub(crate) etcd_listener: Mutex<Option<etcd_listener::EtcdListener>>,
     pub(crate) guards: GuardAnswers,
     pub(crate) handovers: crate::handover::steps::Handovers,
-    pub(crate) applies: crate::handover::applies::LocalApplies,
+    pub(crate) applies: Arc<crate::handover::applies::LocalApplies>,
 }
 
 impl AgentControlHandler {

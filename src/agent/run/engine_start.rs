@@ -36,7 +36,7 @@ pub(super) fn start_engine(
     refresh_file: &PendingRefreshFile,
     exchange_report: Arc<ExchangeReport>,
     mesh: MeshControl,
-    (deploys, handovers, applies): (HostDeploys, Handovers, LocalApplies),
+    (deploys, handovers, applies): (HostDeploys, Handovers, Arc<LocalApplies>),
     pruner: crate::prune::Pruner,
 ) -> Result<Arc<AgentControlHandler>, Failure> {
     let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));

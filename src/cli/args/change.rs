@@ -1,34 +1,12 @@
 //! The arguments for verifying, confirming and rolling back a change to this host.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args as ArgGroup;
 use mgmt_base::host_dir::HostDirArgs;
-use mgmt_base::time::parse_seconds;
+use mgmt_fleet::options::ApplyVerificationArgs;
 
 use crate::cli::print::OutputArgs;
-
-/// How a site that is handed to the agent is verified.
-#[derive(Debug, Clone, ArgGroup)]
-#[command(next_help_heading = "Verification")]
-pub struct ApplyVerificationArgs {
-    /// Roll back if verification fails [default: only after confirmation at the prompt]
-    #[arg(long, conflicts_with = "no_rollback")]
-    pub rollback: bool,
-    /// Keep the change even if verification fails
-    #[arg(long)]
-    pub no_rollback: bool,
-    /// How long services must stay healthy after a change [default: 5s]
-    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
-    pub soak: Option<Duration>,
-    /// Do not run the site's health checks (deploy.checks)
-    #[arg(long)]
-    pub no_checks: bool,
-    /// Apply a change that ends your SSH or sudo access, and skip the login test
-    #[arg(long)]
-    pub accept_lockout: bool,
-}
 
 /// For the plan of a copy that is about to replace the agent's site.
 #[derive(Debug, Clone)]
@@ -76,8 +54,8 @@ pub struct RollbackArgs {
 /// `mgmt confirm`
 #[derive(Debug, ArgGroup)]
 #[command(after_help = "Lists what needs confirmation, and asks about each item: removals above the limit, remnants \
-    (orphaned resources), changes held after an upgrade, unfinished repairs and recreated databases. Without a \
-    terminal, it only lists them.\n\n\
+    (orphaned resources), changes held after an upgrade, unfinished repairs, recreated databases, and access \
+    that a rollback restored. Without a terminal, it only lists them.\n\n\
     While `mgmt apply --agent` waits for a new SSH login, this command confirms that login and nothing else.\n\n\
     Examples:\n  \
     mgmt confirm\n  \

@@ -36,7 +36,7 @@ pub struct DeployArgs {
     /// Allow a site without resources
     #[arg(long)]
     pub empty: bool,
-    /// Fail unless the git checkout contains the commit that the hosts run
+    /// Fail if the git checkout lacks the commit that the hosts run, or they run a rollback
     #[arg(long)]
     pub require_up_to_date: bool,
     /// How the version is tried.
@@ -117,7 +117,8 @@ pub enum DeployCommand {
     /// Resume a stopped deploy, skipping the hosts that failed
     Continue(OperatorArgs),
     /// Abort the latest deploy, and roll hosts back from all incomplete deploys
-    Back {
+    #[command(visible_alias = "back")]
+    Abort {
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,

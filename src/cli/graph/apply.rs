@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::Arc;
 
+use mgmt_agent::handover::sent::{SentApply, SentRun};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -44,7 +45,7 @@ use crate::cli::print::{Colour, ResultStyle, versioned};
 /// # Errors
 /// The run could not start, or its output cannot be written.
 pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, start: Instant) -> Result<Exit, Failure> {
-    let attendance = if args.output.is_data() { Attendance::Program(None) } else { Attendance::Person(style) };
+    let attendance = if args.output.is_data() { Attendance::Program } else { Attendance::Person(style) };
     let prune = PruneOptions { operator: local_operator(), ..PruneOptions::default() };
     apply(&args, attendance, prune, progress, start, |report, outcome| {
         Failure::unless_closed(match args.output.is_data() {
@@ -59,19 +60,22 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
 enum Attendance {
     /// Sees each event, and may be asked for consent.
     Person(ResultStyle),
-    /// Gets all events at the end. The history names this operator.
-    Program(Option<String>),
+    /// Gets all events at the end.
+    Program,
+    /// The same on another machine. The history names this operator, and the run verifies the change.
+    Remote { operator: String, change: SentApply },
 }
 
 /// Applies a graph in the name of an operator on another machine.
 pub(in crate::cli) fn run_unattended(
     args: &args::ApplyArgs,
     operator: String,
+    change: SentApply,
     prune: PruneOptions,
     progress: ProgressLine,
     start: Instant,
 ) -> Result<ApplySummary, Failure> {
-    apply(args, Attendance::Program(Some(operator)), prune, progress, start, |report, outcome| {
+    apply(args, Attendance::Remote { operator, change }, prune, progress, start, |report, outcome| {
         Ok(report.summary(outcome))
     })
 }
@@ -99,11 +103,7 @@ fn apply<T>(
     }
     let agent_args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.host_dir.prefix.clone() };
     let events = Arc::new(Mutex::new(Vec::new()));
-    let (listener, confirmation, operator) = match attendance {
-        Attendance::Person(style) => (print_events(progress.clone(), style), confirmation_prompt(&host_dir), None),
-        Attendance::Program(operator) => (record_events(&events), None, operator),
-    };
-    let settings = RunSettings {
+    let mut settings = RunSettings {
         known_exports: Arc::new(known_exports),
 
         exit_when_converged: true,
@@ -111,14 +111,25 @@ fn apply<T>(
         watch_file: false,
         serve_control: false,
 
-        listener: Some(listener),
-        confirmation,
-        operator,
+        listener: Some(record_events(&events)),
         prune,
         timer_divisor: mgmt_base::timer_divisor::TimerDivisor::from_environment()?,
-        ..RunSettings::new(&host_dir, state, source, options, progress)
+        ..RunSettings::new(&host_dir, state, source, options, progress.clone())
     };
-    let outcome = mgmt_agent::run::run(settings, &host, start)?;
+    let mut sent_apply = None;
+    match attendance {
+        Attendance::Person(style) => {
+            settings.listener = Some(print_events(progress, style));
+            settings.confirmation = confirmation_prompt(&host_dir);
+        }
+        Attendance::Program => {}
+        Attendance::Remote { operator, change } => {
+            settings.operator = Some(operator);
+            settings.max_runtime = settings.max_runtime.into_iter().chain(change.time_limit()).min();
+            sent_apply = Some(change);
+        }
+    }
+    let outcome = mgmt_agent::run::run_and_verify(settings, sent_apply, &host, start)?;
     batch::write_drawing(&outcome, args.common.graphviz.as_deref())?;
     let events = std::mem::take(&mut *events.lock());
     let age = KnownExportsAge::describe(age, &outcome.exchange);
@@ -289,7 +300,15 @@ impl ApplyReport<'_> {
         }
         let repairs = self.events.iter().filter(|event| event.event == EventKind::Changed);
         let repairs = repairs.map(|event| (event.resource.clone(), event.to_string())).collect();
+        let with_event = |kinds: &[EventKind]| {
+            self.events.iter().filter(|it| kinds.contains(&it.event)).map(|it| it.resource.clone()).collect()
+        };
+        let resources = SentRun {
+            changed: with_event(&[EventKind::Changed, EventKind::Refreshed]),
+            failed: with_event(&[EventKind::Failed, EventKind::Retrying]),
+        };
         ApplySummary {
+            resources,
             changed,
             repairs,
             paused: self.count(&[VertexState::Paused]),

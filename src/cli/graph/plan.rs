@@ -1,12 +1,12 @@
 //! `mgmt plan`: shows what would change, without changing anything.
 
 mod corrections;
-mod effects;
 mod record;
 
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use mgmt_agent::change::effects::{PlannedEffects, unloaded_warnings};
 use mgmt_agent::kinds::KINDS;
 use mgmt_agent::plan::entries::Disclosure;
 use mgmt_agent::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
@@ -32,7 +32,6 @@ use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::{problems, source_code};
 use crate::cli::print::{Colour, ResultStyle, versioned};
 use corrections::RunningDeclarations;
-pub(in crate::cli) use effects::PlannedEffects;
 
 /// Runs `mgmt plan`.
 ///
@@ -155,10 +154,12 @@ pub(in crate::cli) fn make(
         plan
     });
     let changing = plan.changing(&graph);
-    let access = access_changes.review(&changing, &whole, &assembled.relations, &host);
-    let effects = PlannedEffects::of(&changing, &whole, &assembled.relations);
-    if args.replacement.is_some() && !changing.is_empty() {
-        plan.warnings.extend(effects::unloaded_warnings(&changing, &make_index(&assembled.exchange), &host));
+    let access = access_changes.review(&changing, &plan.failed_units(&graph), &whole, &assembled.relations, &host);
+    let mut effects = PlannedEffects::of(&changing, &whole, &assembled.relations);
+    effects.irreversible.retain(|id| !plan.is_restorable(&graph, &id.0));
+    // Only the apply of a copy is verified.
+    if given.applied_as.is_some() && !changing.is_empty() {
+        plan.warnings.extend(unloaded_warnings(&changing, &make_index(&assembled.exchange), &host));
     }
     plan.warnings.extend(access.warnings.iter().cloned());
     let part = assembled.part.map(|part| part.summary);

@@ -7,7 +7,7 @@ use mgmt_agent::handover::HandoverRequest;
 use mgmt_agent::handover::copy::SiteOrigin;
 use mgmt_agent::handover::history::ApplyHistory;
 use mgmt_agent::handover::open_apply::OpenApply;
-use mgmt_agent::handover::version::{ApplyOutcome, SiteVersion, VersionResult};
+use mgmt_agent::handover::version::{ApplyOutcome, SiteVersion, VerificationRecord, VersionResult};
 use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::service::pauses::BootMoment;
 use mgmt_base::control::status::SiteStatus;
@@ -16,7 +16,7 @@ use mgmt_base::plural::some_of;
 use mgmt_fleet::caller::operator_name;
 use serde::Serialize;
 
-use super::apply::agent::outcome::{self, VerificationRecord, origin_text};
+use super::apply::agent::outcome::{self, origin_text};
 use super::apply::agent::request::Handover;
 use super::apply::agent::session;
 use crate::cli::args::RollbackArgs;

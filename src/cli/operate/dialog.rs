@@ -3,9 +3,12 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use mgmt_agent::change::machine::FailureDecision;
+use mgmt_agent::handover::open_apply::time_left_text;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::time::Instant;
 
 use crate::cli::print::ResultStyle;
 
@@ -91,7 +94,7 @@ pub(in crate::cli) fn read_answer(prompt: &str) -> Result<String, Failure> {
 }
 
 /// Like [`read_answer`]. `None` if the time passes, or the terminal is gone.
-pub(in crate::cli) fn read_answer_within(prompt: &str, time: Duration) -> Option<String> {
+fn read_answer_within(prompt: &str, time: Duration) -> Option<String> {
     print_message(format_args!("{} ", Escaped(prompt)));
     let stdin = io::stdin();
     let timeout = Timespec::try_from(time).ok()?;
@@ -102,4 +105,25 @@ pub(in crate::cli) fn read_answer_within(prompt: &str, time: Duration) -> Option
     }
     print_message("\n");
     None
+}
+
+/// Makes the operator type the name of a host, to accept a lockout there.
+pub(in crate::cli) fn confirm_lockout(hostname: &str) -> Result<(), Failure> {
+    let prompt =
+        format!("The lockout above will not be rolled back. To apply anyway, type the host name ({hostname}):");
+    if read_answer(&prompt)? == hostname { Ok(()) } else { Err(declined()) }
+}
+
+/// `None` if the time passes, or the terminal is gone.
+pub(in crate::cli) fn ask_to_roll_back(question: &str, time: Duration) -> Option<FailureDecision> {
+    let deadline = Instant::now() + time;
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let prompt = format!("{question} [Y/n] (rolling back in {})", time_left_text(left));
+        match &*read_answer_within(&prompt, left)?.to_lowercase() {
+            "" | "y" | "yes" => return Some(FailureDecision::RollBack),
+            "n" | "no" => return Some(FailureDecision::Keep),
+            _ => {}
+        }
+    }
 }

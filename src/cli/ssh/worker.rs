@@ -2,11 +2,13 @@
 
 use clap::Parser as _;
 use mgmt_agent::action::{HostAction, perform_blocking};
+use mgmt_agent::handover::sent::SentApply;
 use mgmt_agent::progress::ProgressLine;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_fleet::ssh::protocol::ApplySummary;
+use mgmt_fleet::ssh::protocol::{ApplySummary, PlanRisks};
 use mgmt_fleet::ssh::worker::commands::{Applier, GraphCommand, HostCommands, LocalPlan};
+use mgmt_fleet::ssh::worker::{WorkerTask, serve};
 use mgmt_site::assemble::AssembledGraph;
 use tokio::time::Instant;
 
@@ -21,7 +23,12 @@ struct OwnCommands {
 }
 
 pub(in crate::cli) fn run(args: &SshWorkerArgs, progress: ProgressLine, start: Instant) -> Result<Exit, Failure> {
-    mgmt_fleet::ssh::worker::serve(args.job.as_deref(), &OwnCommands { progress, start }, &mut std::io::stdout())
+    let task = match (&args.job, &args.rescue) {
+        (Some(directory), _) => WorkerTask::Job(directory),
+        (_, Some(name)) => WorkerTask::Rescue(name),
+        (None, None) => WorkerTask::Requests,
+    };
+    serve(task, &OwnCommands { progress, start }, &mut std::io::stdout())
 }
 
 fn parse(verb: &str, GraphCommand { host_dir, graph, options, .. }: &GraphCommand<'_>) -> Result<CliCommand, Failure> {
@@ -42,13 +49,14 @@ impl HostCommands for OwnCommands {
         let planned = plan::make(&args, command.prune, applier, check)?;
         let planned = planned.ok_or_else(|| Failure::new(Exit::Graph, "the graph has errors"))?;
         let record = planned.to_json();
-        let GraphPlan { graph, plan, part, remnants, .. } = planned;
-        Ok(LocalPlan { graph, plan, part, remnants, record })
+        let GraphPlan { graph, plan, part, remnants, access, effects, .. } = planned;
+        let failed_units = plan.failed_units(&graph).iter().map(ToString::to_string).collect();
+        Ok(LocalPlan { graph, plan, part, remnants, record, risks: PlanRisks { effects, access, failed_units } })
     }
 
-    fn apply(&self, command: GraphCommand<'_>, operator: String) -> Result<ApplySummary, Failure> {
+    fn apply(&self, command: GraphCommand<'_>, operator: String, change: SentApply) -> Result<ApplySummary, Failure> {
         let CliCommand::Apply(args) = parse("apply", &command)? else { unreachable!("the verb is apply") };
-        apply::run_unattended(&args, operator, command.prune, self.progress.clone(), self.start)
+        apply::run_unattended(&args, operator, change, command.prune, self.progress.clone(), self.start)
     }
 
     fn act(&self, host_dir: &HostDir, action: &HostAction, operator: &str) -> Result<serde_json::Value, Failure> {

@@ -23,6 +23,18 @@ pub fn unverified_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Unverifi
     })
 }
 
+/// Warns of the failures that a version passed over, because it only revokes access.
+pub(super) fn excused_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Unverified)>) -> Option<String> {
+    let hosts: BTreeMap<_, _> = hosts.filter(|(_, unverified)| !unverified.excused.is_empty()).collect();
+    let failures = some_of(hosts.values().flat_map(|unverified| &unverified.excused).collect::<BTreeSet<_>>());
+    (!hosts.is_empty()).then(|| {
+        format!(
+            "! verification failed on {}, but a version that only revokes access stays: {failures}",
+            some_of(hosts.keys())
+        )
+    })
+}
+
 /// Only hosts that run the version count.
 #[derive(Default, Serialize)]
 pub struct AccessFindings<'s> {

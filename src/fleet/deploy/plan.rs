@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use mgmt_agent::restored_access::{ONLY_REVOKES_NOTE, rollback_warning};
 use serde::{Deserialize as _, Serialize};
 
 use mgmt_agent::content_hash::ContentHash;
@@ -125,12 +126,22 @@ impl FleetPlan {
     pub fn add_check_waits(&mut self, session: &SiteSession, policy: &DeployPolicy) {
         for (name, plan) in &mut self.hosts {
             let Some(failing) = plan.failing_check.take() else { continue };
+            if plan.only_revokes {
+                continue;
+            }
             let labels = session.snapshot.hosts.get(name).map(|host| host.labels.clone()).unwrap_or_default();
             let checks = policy.checks_for(name, &labels, CheckTime::BeforeChange);
             if let Some(check) = checks.iter().find(|check| ContentHash::of(check) == failing) {
                 plan.waits
                     .get_or_insert(format!("the check `{check}` fails before the change: {BLOCKING_CHECK_REMEDY}"));
             }
+        }
+    }
+
+    /// For a rollback: warns on each host where it would restore revoked access.
+    pub(super) fn warn_of_restored_access(&mut self) {
+        for plan in self.hosts.values_mut() {
+            plan.warnings.extend(rollback_warning(&plan.gains_access));
         }
     }
 
@@ -250,6 +261,8 @@ impl FleetPlan {
         }));
         lines.extend(unverified_line(self.hosts.iter().map(|(host, plan)| (host, &plan.unverified))));
         lines.extend((!irreversible.is_empty()).then(|| format!("cannot be undone: {}", some_of(irreversible))));
+        let revoking = some_of(self.hosts.iter().filter(|(_, plan)| plan.only_revokes).map(|(host, _)| host));
+        lines.extend((!revoking.is_empty()).then(|| format!("on {revoking}, {ONLY_REVOKES_NOTE}")));
         lines
     }
 }

@@ -1,4 +1,4 @@
-//! Follows a deploy, and carries out the decisions of a person about it: `stop`, `continue` and `back`.
+//! Follows a deploy, and carries out the decisions of a person about it: `stop`, `continue` and `abort`.
 
 mod host_lines;
 mod state;
@@ -14,6 +14,7 @@ use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, Rollout, R
 use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployPolicy;
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_agent::restored_access::rollback_warning;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 use crate::console::{Console, StatusLine, Tone};
 use crate::options::OperatorArgs;
 
-use super::findings::{AccessFindings, is_off, unverified_line};
+use super::findings::{AccessFindings, excused_line, is_off, unverified_line};
 use super::logins::LoginTests;
 use super::logins::choice::KnownLogins;
 use super::session::SiteSession;
@@ -67,6 +68,7 @@ pub fn show_missing(snapshot: &SiteSnapshot, console: &dyn Console) -> Result<()
         count => Some(format!("{count} of {hosts} applied version {number}, but are waiting")),
     };
     let parts: Vec<_> = missing.into_iter().chain(waiting).chain(unverified_line(unverified(snapshot))).collect();
+    console.marked_lines(Vec::from_iter(excused_line(unverified(snapshot))))?;
     if parts.is_empty() { Ok(()) } else { console.line(&parts.join("; ")) }
 }
 
@@ -250,6 +252,7 @@ fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) ->
     }
     console.line("")?;
     console.marked_lines(findings.lines())?;
+    console.marked_lines(Vec::from_iter(excused_line(unverified(snapshot))))?;
     console.lines(Vec::from_iter(unverified_line(unverified(snapshot))))?;
     console.status(&summary::totals(snapshot))?;
     console.lines([summary::reasons(snapshot), advice(session)].concat()).map(|()| exit)
@@ -261,17 +264,22 @@ fn advice(session: &SiteSession) -> Vec<String> {
 }
 
 /// The leader refuses the decision if another deploy has begun while the operator was asked.
-pub fn back(operator: &OperatorArgs, yes: bool, console: &dyn Console) -> Result<Exit, Failure> {
+pub fn abort(operator: &OperatorArgs, yes: bool, console: &dyn Console) -> Result<Exit, Failure> {
     let session = SiteSession::open(operator, None)?;
     let SiteSnapshot { rollout, hosts, .. } = &session.snapshot;
     // Otherwise there is nothing to take back, and the refusal says why.
     if rollout.number > 0 && rollout.state != RolloutState::Done && rollout.abort.is_none() {
         let ahead = hosts.iter().filter(|(_, host)| is_ahead(host, rollout));
         let target = rollout.done.map_or_else(|| "the local graph".to_owned(), |done| format!("version {done}"));
-        console.note(&match &*some_of(ahead.map(|(name, _)| name)) {
+        console.note(&match &*some_of(ahead.clone().map(|(name, _)| name)) {
             "" => format!("no host runs version {} now, and none will apply it", rollout.number),
             names => format!("{names} will roll back to {target}; files added by later versions will be removed"),
         });
+        let offers = ahead.filter_map(|(_, host)| host.report.offer_of(rollout.number));
+        let revoked: BTreeSet<_> = offers.flat_map(|offer| offer.notes.revokes.clone()).collect();
+        if let Some(warning) = rollback_warning(&Vec::from_iter(revoked)) {
+            console.note(&format!("warning: {warning}"));
+        }
         console.confirm(&format!("Roll back version {} of {}?", rollout.number, session.known.site.name), yes)?;
     }
     decide(session, DeployDecision::RollBack, console)

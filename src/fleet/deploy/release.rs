@@ -15,6 +15,7 @@ use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{
     BundleId, DeployManifest, DeployPolicy, LATER_SOAK_MS, LimitedCheck, parse_program_version,
 };
+use mgmt_agent::deploy::signed::rollback_mark::rollback_message;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::{Exit, Failure};
@@ -59,6 +60,7 @@ struct VersionDraft {
     /// Whether a graph file is sent without its folder.
     is_alone: bool,
     checkout_gap: Option<CheckoutGap>,
+    is_rollback: bool,
 }
 
 /// Where the files of a new version are.
@@ -112,6 +114,7 @@ pub fn deploy(
         policy,
         is_alone: source.root.is_none() && !source.path.is_dir(),
         checkout_gap: None,
+        is_rollback: false,
     };
     let draft = draft.with_options(args)?;
     if !folder.untracked.is_empty() {
@@ -135,19 +138,21 @@ pub fn rollback(
     let (old, author) = session.version(number)?;
     session.link.call::<()>(&OperatorRequest::Obtain(old.files))?;
     console.line(&format!("Redeploying the files of version {number} under a new version number."))?;
-    let message = format!("the files of version {number}, by {author}");
     let draft = VersionDraft {
         files: old.files,
         source: old.source.clone(),
         dirty: old.dirty,
-        message,
+        message: String::new(),
         agent: old.agent,
         policy: old.policy.clone(),
         canary: HostSelector::default(),
         is_alone: false,
         checkout_gap: None,
+        is_rollback: true,
     };
-    release(session, &draft.with_options(args)?, None, args, console)
+    let draft = draft.with_options(args)?;
+    let message = rollback_message(&draft.message, number, &author);
+    release(session, &VersionDraft { message, ..draft }, None, args, console)
 }
 
 /// Reads the key `deploy`, and refuses a graph that cannot be parsed or has no resources.
@@ -264,6 +269,9 @@ fn release(
     let mut plan = FleetPlan::ask(&mut session, command.clone())?;
     check_patterns(&session, draft, &mut plan)?;
     plan.add_check_waits(&session, &draft.policy);
+    if draft.is_rollback {
+        plan.warn_of_restored_access();
+    }
     let logins = KnownLogins::find(&session)?;
     let canary = plan.canary_host(&session, &draft.canary, |host| {
         !args.accept_lockout && !args.no_wait && logins.check(host).is_some()

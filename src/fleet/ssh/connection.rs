@@ -60,6 +60,11 @@ impl WorkerConnection {
             login.become_root(SudoCache::Used).map_err(refused)?;
         }
         let program = access.programs.provide(&mut login).map_err(refused)?;
+        Self::in_root_shell(login, program, address)
+    }
+
+    /// Starts the program, which is on the host.
+    pub(super) fn in_root_shell(mut login: Login, program: String, address: Option<IpAddr>) -> Result<Self, Setback> {
         match login.run(&format!("{program} ssh-worker; exit")) {
             Ok(greeting) if greeting == WORKER_GREETING => {}
             Ok(_) => {

@@ -7,11 +7,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_agent::action::HostAction;
+use mgmt_agent::change::effects::PlannedEffects;
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::messages::HostPlan;
+use mgmt_agent::handover::open_apply::ApplyProgress;
+use mgmt_agent::handover::sent::{OperatorAnswer, SentRun, SentTerms};
+use mgmt_agent::handover::version::ApplyOutcome;
 use mgmt_agent::obeyed_site::ObeyedSite;
-use mgmt_agent::prune::{Operator, PruneOptions, RemnantList};
+use mgmt_agent::prune::{AccessReview, Operator, PruneOptions, RemnantList};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
 use mgmt_base::failure::{Exit, Failure};
@@ -35,7 +39,8 @@ pub(super) fn out_of_order() -> Failure {
 pub(crate) enum WorkerRequest {
     /// Answers with a [`Survey`]. Later requests are for the host of that name.
     Survey { name: Option<String> },
-    /// Keeps other operators out until the worker ends, or has started an apply.
+    /// Keeps other operators out until the worker ends, or has started an apply. It first ends an interrupted apply, and
+    /// answers with its [`ApplyOutcome`], if there is one.
     Lock { wait: Duration },
     /// Prepares a copy of a site from these files and those of the last apply. Answers with the hashes that it lacks.
     Stage { list: BundleList, contents: BTreeMap<ContentHash, JsonBytes> },
@@ -47,9 +52,11 @@ pub(crate) enum WorkerRequest {
     /// Answers as the action does. `operator` is for the history.
     Act { action: HostAction, operator: String },
     /// Starts to apply the copy. The run outlives the worker.
-    Start { run: String, job: ApplyJob },
+    Start { run: String, job: Box<ApplyJob> },
     /// Answers with a [`JobState`] after a moment. The run gets one TERM for each of `stops`.
     Await { run: String, stops: usize },
+    /// Passes the operator's answer to the run.
+    Decide { run: String, answer: OperatorAnswer },
     /// Answers packets at the port of the mesh of these addresses, until the next such request or a membership.
     Echo(Vec<IpAddr>),
     /// Answers with a [`Probe`] for each address.
@@ -146,15 +153,24 @@ pub(super) struct SitePlan {
     pub(super) part: Option<PartSummary>,
     /// As `mgmt plan --json` prints it.
     pub(super) record: Value,
+    pub(super) risks: PlanRisks,
+}
+
+/// What a plan means for its verification and its rollback.
+#[derive(Default, Serialize, Deserialize)]
+pub struct PlanRisks {
+    pub effects: PlannedEffects,
+    pub access: AccessReview,
+    /// The units that have already failed.
+    pub failed_units: BTreeSet<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ApplyJob {
     /// Those of `mgmt apply`.
     pub(super) options: Vec<String>,
-    /// For the history.
-    pub(super) operator: String,
     pub(super) sender: SiteSender,
+    pub(super) terms: SentTerms,
 }
 
 /// Who has sent a site, and from where. Pruning tells accidents by that.
@@ -183,13 +199,23 @@ pub struct ApplySummary {
     pub remnants: RemnantList,
     /// What `--json` prints.
     pub record: serde_json::Value,
+    pub resources: SentRun,
+}
+
+/// How a job ended.
+#[derive(Serialize, Deserialize)]
+pub(super) struct JobResult {
+    /// The result of the run, or why there is none.
+    pub(super) run: Result<ApplySummary, String>,
+    /// `None` if the change did not begin.
+    pub(super) outcome: Option<ApplyOutcome>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum JobState {
-    Running,
-    /// The result, or why the graph was not applied.
-    Ended(Result<ApplySummary, String>),
+    /// With the progress of its change, once that has begun.
+    Running(Option<ApplyProgress>),
+    Ended(Box<JobResult>),
     /// It does not run, and has left no result.
     Absent,
 }

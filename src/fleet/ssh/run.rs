@@ -1,7 +1,11 @@
 //! `mgmt plan --ssh` and `mgmt apply --ssh`: all hosts plan, the operator agrees, one host goes first, the rest follow.
 
+mod consent;
+mod follow;
 mod operator;
+mod planned_host;
 mod rollout;
+mod stops;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,25 +13,25 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::PlannedOutcome;
+use mgmt_agent::handover::version::VerificationRecord;
 use mgmt_agent::prune::RemnantList;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::some_of;
-use mgmt_site::host_choice::HostLabels;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::advice::{remote_form, ssh_form};
 use crate::console::{Console, PlanRow};
-use crate::options::SshChoiceArgs;
+use crate::options::{ApplyVerificationArgs, SshChoiceArgs};
 use crate::parallel::in_parallel;
 use crate::patterns;
 use crate::plan_text::{Extent, host_rows};
 
 use super::protocol::{SitePlan, SiteSender, Survey, WorkerRequest};
 use super::{Access, ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, survey_choice};
-use rollout::{PlannedHost, host_options};
+use planned_host::{PlannedHost, host_options, labels_in_run};
 
 /// The hosts of one command.
 struct SshRun {
@@ -50,6 +54,16 @@ struct HostRecord<'a> {
     why: Option<&'a str>,
     plan: Option<&'a Value>,
     apply: Option<&'a Value>,
+    verification: Option<VerificationRecord<'a>>,
+}
+
+/// What `apply` has beyond the options of `plan`.
+#[derive(Clone, Copy)]
+pub struct ApplyChoices<'a> {
+    /// Further options for `mgmt apply` on each host.
+    pub limits: &'a [String],
+    pub verification: &'a ApplyVerificationArgs,
+    pub yes: bool,
 }
 
 /// Whether a run holds the lock of its hosts.
@@ -105,31 +119,34 @@ pub fn plan(
     Ok(RunOutcome { of_setbacks: run.setbacks.exit(), would_fail, has_changes })
 }
 
-/// `options` are those of `mgmt plan` on each host, and `mgmt apply` gets `limits` too.
+/// `options` are those of `mgmt plan` on each host.
 pub fn apply(
     site: &SentSite,
     hosts: &SshChoiceArgs,
     options: &[String],
-    limits: &[String],
-    yes: bool,
+    ApplyChoices { limits, verification, yes }: ApplyChoices<'_>,
     console: &dyn Console,
 ) -> Result<RunOutcome, Failure> {
     let mut run = SshRun::plan(site, hosts, options, Purpose::Apply)?;
-    let rows = run.plan_rows(Extent::Usual);
+    let canary = rollout::next_alone(&run.hosts, &BTreeSet::new()).map(|number| &run.hosts[number]);
+    let consent = consent::Consent::new(verification, canary.map(|it| it.name().to_owned()), !yes && console.can_ask());
+    let mut rows = run.plan_rows(Extent::Usual);
+    rows.extend(consent.notes(&run.hosts).into_iter().map(PlanRow::Text));
     if console.wants_records() && !yes && console.can_ask() {
         rows.iter().flat_map(PlanRow::lines).for_each(|line| console.note(&line));
     }
     console.plan(&rows)?;
-    if let Some(first) = rollout::next_alone(&run.hosts, &BTreeSet::new()) {
-        let first = &run.hosts[first].host.survey.name;
-        console.confirm(&format!("Apply, starting with {first}? There is no automatic rollback."), yes)?;
-    }
-    rollout::apply_all(&mut run.hosts, &run.access, &[options, limits].concat(), &mut run.setbacks, console)?;
+    consent.obtain(&run.hosts, console)?;
+    let rollout = rollout::Rollout { access: &run.access, options: &[options, limits].concat(), consent, console };
+    rollout.apply_all(&mut run.hosts, &mut run.setbacks)?;
     console.host_records(run.records())?;
     let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
     let paused = Some(some_of(paused.map(|host| &host.host.survey.name))).filter(|names| !names.is_empty());
     let paused = Vec::from_iter(paused.map(|names| format!("paused resources were skipped on {names}")));
-    console.lines([run.unplanned_lines(), paused, run.setbacks.take_lines(), vec![run.totals()]].concat())?;
+    console.lines(
+        [run.unplanned_lines(), run.verification_lines(), paused, run.setbacks.take_lines(), vec![run.totals()]]
+            .concat(),
+    )?;
     let has_changes = run.hosts.iter().any(|host| host.applied.as_ref().is_some_and(|applied| applied.changed > 0));
     Ok(RunOutcome { of_setbacks: run.setbacks.exit(), would_fail: false, has_changes })
 }
@@ -151,17 +168,6 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
         (None, None) => Ok(()),
     }
     .map_err(|why| SetbackKind::Refused.because(why))
-}
-
-/// The labels that the graph sees on a host.
-fn labels_in_run(host: &SurveyedHost, options: &[String]) -> HostLabels {
-    let options = host_options(host, options);
-    let given = options.iter().filter_map(|option| option.strip_prefix("--label=")?.split_once('='));
-    let own = host.survey.enrolled_site().map(|_| host.survey.own_labels.clone()).unwrap_or_default();
-    own.into_iter()
-        .chain(host.survey.labels.clone())
-        .chain(given.map(|(name, value)| (name.into(), value.into())))
-        .collect()
 }
 
 fn plan_host(
@@ -196,7 +202,7 @@ impl SshRun {
         let (mut hosts, mut warnings) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for (plan, host) in in_parallel(surveyed, |mut host| (plan_host(&mut host, site, options, purpose), host)) {
             match plan {
-                Ok((plan, sender)) => hosts.push(PlannedHost { host, sender, plan, applied: None }),
+                Ok((plan, sender)) => hosts.push(PlannedHost { host, sender, plan, applied: None, outcome: None }),
                 Err(setback) => setbacks.add(&host.survey.name, setback),
             }
         }
@@ -219,14 +225,14 @@ impl SshRun {
         let parts = parts.into_iter().map(|(part, names)| format!("partial on {}: {part}", some_of(names))).collect();
         let lines = [
             parts,
-            self.remnant_lines(|host| remarks(&host.plan.remnants, &host.host.survey)),
+            self.remark_lines(|host| remarks(&host.plan.remnants, &host.host.survey)),
             self.setbacks.take_lines(),
         ];
         host_rows(&plans, extent).into_iter().chain(lines.concat().into_iter().map(PlanRow::Text)).collect()
     }
 
     /// Hosts with equal remarks share their lines.
-    fn remnant_lines(&self, remarks_of: impl Fn(&PlannedHost) -> Vec<(&'static str, String)>) -> Vec<String> {
+    fn remark_lines(&self, remarks_of: impl Fn(&PlannedHost) -> Vec<(&'static str, String)>) -> Vec<String> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         self.hosts.iter().for_each(|host| groups.entry(remarks_of(host)).or_default().push(&host.host.survey.name));
         let lines = groups.iter().flat_map(|(remarks, names)| {
@@ -237,16 +243,17 @@ impl SshRun {
 
     /// One line for each repair and each remnant that the plan of its host did not show.
     fn unplanned_lines(&self) -> Vec<String> {
-        let lines = self.hosts.iter().flat_map(|PlannedHost { host, plan, applied, .. }| {
-            let repairs = applied.iter().flat_map(|applied| &applied.repairs);
+        let lines = self.hosts.iter().flat_map(|planned| {
+            let PlannedHost { host, plan, .. } = planned;
+            let repairs = planned.kept_run().into_iter().flat_map(|applied| &applied.repairs);
             let unplanned = repairs.filter(|(resource, _)| !plan.pending.contains(resource));
             unplanned.map(|(_, repair)| format!("unplanned change on {}: {repair}", host.survey.name))
         });
-        let remnants = self.remnant_lines(|host| {
+        let remnants = self.remark_lines(|host| {
             let survey = &host.host.survey;
             let planned = remarks(&host.plan.remnants, survey);
-            host.applied
-                .iter()
+            host.kept_run()
+                .into_iter()
                 .flat_map(|it| remarks(&it.remnants, survey))
                 .filter(|it| !planned.contains(it))
                 .collect()
@@ -254,9 +261,21 @@ impl SshRun {
         lines.chain(remnants).collect()
     }
 
+    /// What verification passed over on the hosts that kept the change. The setback of a failed host has its own lines.
+    fn verification_lines(&self) -> Vec<String> {
+        self.remark_lines(|host| match &host.outcome {
+            Some(outcome) if outcome.reason.is_none() => {
+                let unverified = some_of(&outcome.unverified);
+                let unverified = (!unverified.is_empty()).then_some(("not verified", unverified));
+                outcome.remarks.iter().map(|remark| ("warning", remark.clone())).chain(unverified).collect()
+            }
+            _ => Vec::new(),
+        })
+    }
+
     fn records(&self) -> Vec<Value> {
         let mut records = BTreeMap::new();
-        for PlannedHost { host, plan, applied, .. } in &self.hosts {
+        for PlannedHost { host, plan, applied, outcome, .. } in &self.hosts {
             let result = match applied {
                 Some(applied) if applied.changed > 0 => "changed",
                 None if plan.summary.resources(PlannedOutcome::Fails).next().is_some() => "would-fail",
@@ -264,13 +283,13 @@ impl SshRun {
                 _ => "unchanged",
             };
             let (host, apply) = (&host.survey.name, applied.as_ref().map(|applied| &applied.record));
-            records.insert(
-                host,
-                HostRecord { host, result: result.to_owned(), why: None, plan: Some(&plan.record), apply },
-            );
+            let verification = outcome.as_ref().map(VerificationRecord::without_versions);
+            let plan = Some(&plan.record);
+            records.insert(host, HostRecord { host, result: result.to_owned(), why: None, plan, apply, verification });
         }
         for (host, setback) in self.setbacks.iter() {
-            let empty = HostRecord { host, result: String::new(), why: None, plan: None, apply: None };
+            let empty =
+                HostRecord { host, result: String::new(), why: None, plan: None, apply: None, verification: None };
             let record = records.entry(host).or_insert(empty);
             (record.result, record.why) = (setback.kind.words().replace(' ', "-"), Some(setback.why.as_str()));
         }
@@ -284,6 +303,10 @@ impl SshRun {
         let changed = converged.iter().filter(|applied| applied.changed > 0).count();
         let counts = [(changed, "changed"), (converged.len() - changed, "unchanged")].into_iter();
         let counts = counts.filter(|(count, _)| *count > 0).map(|(count, word)| format!("{count} {word}"));
-        counts.chain(self.setbacks.counts()).collect::<Vec<_>>().join(", ")
+        let totals = counts.chain(self.setbacks.counts()).collect::<Vec<_>>().join(", ");
+        match &*some_of(self.hosts.iter().filter(|host| host.is_rolled_back()).map(PlannedHost::name)) {
+            "" => totals,
+            names => format!("{totals}; rolled back on {names}"),
+        }
     }
 }

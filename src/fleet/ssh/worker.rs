@@ -6,6 +6,7 @@ mod job;
 mod lock;
 mod network;
 mod places;
+mod recovery;
 mod site;
 mod survey;
 
@@ -25,7 +26,7 @@ use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, Worke
 use commands::{Applier, HostCommands};
 use lock::HostLock;
 use network::Echoes;
-use places::{PREFIX, remove_old_programs};
+use places::{host_dir_of, remove_old_programs};
 use site::StagedSite;
 
 /// The heartbeats that may be missed.
@@ -40,13 +41,25 @@ struct Worker {
     echoes: Echoes,
 }
 
-/// Answers the requests on standard input, or applies the site that is prepared in the directory `job`.
-pub fn serve(job: Option<&Path>, commands: &dyn HostCommands, out: &mut dyn Write) -> Result<Exit, Failure> {
+/// What one process of the worker does.
+#[derive(Clone, Copy)]
+pub enum WorkerTask<'a> {
+    /// Answers the requests on standard input.
+    Requests,
+    /// Applies the site that is prepared in this directory.
+    Job(&'a Path),
+    /// Rolls back the interrupted apply of the host with this name.
+    Rescue(&'a str),
+}
+
+pub fn serve(task: WorkerTask<'_>, commands: &dyn HostCommands, out: &mut dyn Write) -> Result<Exit, Failure> {
     // Commands start as they do in the service, for any user who logs in.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     std::env::set_current_dir("/").map_err(|error| Failure::path("enter", Path::new("/"), &error))?;
-    if let Some(directory) = job {
-        return job::run(directory, commands);
+    match task {
+        WorkerTask::Requests => {}
+        WorkerTask::Job(directory) => return job::run(directory, commands),
+        WorkerTask::Rescue(name) => return recovery::rescue(&host_dir_of(name)),
     }
     let mut say =
         |text: &dyn std::fmt::Display| writeln!(out, "{MARKER}{text}").map_err(|error| Failure::output(&error));
@@ -84,7 +97,7 @@ fn read_lines() -> mpsc::Receiver<String> {
 
 impl Worker {
     fn host_dir(&self) -> Result<HostDir, Failure> {
-        Ok(HostDir { hostname: self.name.clone().ok_or_else(out_of_order)?, prefix: PREFIX.into() })
+        self.name.as_deref().map(host_dir_of).ok_or_else(out_of_order)
     }
 
     /// For a request that changes the host.
@@ -100,7 +113,7 @@ impl Worker {
             }
             WorkerRequest::Lock { wait } => {
                 self.lock = Some(HostLock::for_operator(wait)?);
-                Value::Null
+                to_json(recovery::recover(&self.host_dir()?)?)
             }
             WorkerRequest::Stage { list, contents } => match StagedSite::new(&self.host_dir()?, list, &contents)? {
                 Ok(site) => {
@@ -126,12 +139,13 @@ impl Worker {
                 commands.act(&host_dir, &action, &operator)?
             }
             WorkerRequest::Start { run, job } => {
-                job::start(&self.locked_host_dir()?, self.site.take().ok_or_else(out_of_order)?, &run, job)?;
+                job::start(&self.locked_host_dir()?, self.site.take().ok_or_else(out_of_order)?, &run, *job)?;
                 // The run has a lock of its own. This worker may outlive its connection.
                 self.lock = None;
                 Value::Null
             }
             WorkerRequest::Await { run, stops } => to_json(job::await_end(&run, stops)?),
+            WorkerRequest::Decide { run, answer } => to_json(job::pass_answer(&run, answer)?),
             WorkerRequest::Echo(addresses) => to_json(self.echoes.listen_at(&addresses)?),
             WorkerRequest::Probe(addresses) => to_json(network::probe(&addresses)?),
             WorkerRequest::Enroll(enrollment) => {

@@ -109,7 +109,7 @@ impl<'a> FleetOperator<'a> {
         let number = self.prepare(version);
         self.try_deploy(number).expect_code(code);
         if code == STOPPED {
-            self.run("deploy back");
+            self.run("deploy abort");
         }
     }
 }

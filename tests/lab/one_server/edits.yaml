@@ -1,12 +1,14 @@
-# Edits to the site beside this file. `edit` runs in a copy of the site, which an operator then applies at a terminal over
-# SSH. The operator agrees to everything, except to a lockout. The mistakes and their endings are model-labelled.
+# Edits to the site beside this file. `edit` runs in a copy of the site, which an operator then applies: with --agent at a
+# terminal over SSH, agreeing to everything except a lockout, or unattended with `--ssh --rollback` or `deploy`. The mistakes
+# and their endings are model-labelled.
 #
 # ends  refused      nothing was changed
 #       rolled-back  the server works again
 #       reported     the change stays, with a warning or an error
 #       silent       the change stays and breaks the server, but mgmt says that it is verified
 #       harmless     the change stays, the server works, and mgmt warns of nothing
-# says  a text that the terminal shows
+# says  a text that the output has
+# in_deploy  other values of those two for a deploy
 
 # The application
 - name: a bad import
@@ -79,6 +81,7 @@
     sed -i 's,path: /opt/shop.py,path: /opt/app.py,' graph.yaml
   ends: harmless
   says: shop.service] uses it
+  in_deploy: {ends: harmless, says: "left on shop: file[/opt/shop.py]"}
 - name: the service is declared stopped
   edit: |-
     sed -i '/^  svc:/,/state/s/running/stopped/' graph.yaml
@@ -88,7 +91,7 @@
   edit: |-
     sed -i 's/source: shop.py/source: app.py/' graph.yaml
   ends: rolled-back
-  says: "site/app.py"
+  says: "app.py"
 
 # nginx
 - name: a misspelled directive
@@ -153,6 +156,7 @@
     printf '  exec:\n  - {name: migrate, cmd: /bin/false, creates: /opt/migrated}\n' >>graph.yaml
   ends: rolled-back
   says: "Not undone: exec[migrate]"
+  in_deploy: {ends: rolled-back, says: "cannot be undone: exec[migrate]"}
 - name: an unknown owner
   edit: |-
     sed -i 's/group: shop/group: shops/' graph.yaml
@@ -164,17 +168,20 @@
   edit: |-
     sed -i 's/Port 22/Port 2222/' sshd.conf
   ends: rolled-back
-  says: "no new SSH login"
+  says: "new SSH login"
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: sshd listens only on loopback
   edit: |-
     echo ListenAddress 127.0.0.1 >>sshd.conf
   ends: refused
   says: "only on the loopback interface"
+  in_deploy: {ends: rolled-back, says: "only on the loopback interface"}
 - name: a misspelled sshd option without notify
   edit: |-
     sed -i s/PasswordAuth/PaswordAuth/ sshd.conf; sed -i '/svc.ssh/d' graph.yaml
   ends: reported
   says: "(not loaded by svc[ssh])"
+  in_deploy: {ends: reported, says: "notifies nothing"}
 - name: a misspelled sshd option
   edit: |-
     sed -i s/PasswordAuth/PaswordAuth/ sshd.conf
@@ -184,42 +191,50 @@
   edit: |-
     sed -i s/staff-ssh/adm/ sshd.conf
   ends: refused
-  says: "type the host name"
+  says: "warning: lockout: "
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: AllowUsers omits the operator
   edit: |-
     echo AllowUsers bela >>sshd.conf
   ends: refused
-  says: "type the host name"
+  says: "warning: lockout: "
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the operator leaves the sudo group
   edit: |-
     sed -i 's/\[sudo, /[/' graph.yaml
   ends: refused
-  says: "type the host name"
+  says: "warning: lockout: "
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the operator leaves the SSH group
   edit: |-
     sed -i 's/sudo, staff-ssh/sudo/' graph.yaml
   ends: refused
-  says: "type the host name"
+  says: "warning: lockout: "
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the operator gets a wrong key
   edit: |-
     key=$(grep -o 'ssh-ed25519 [^ ]* bela' graph.yaml); sed -i "s,ssh-ed25519 [^ ]* ops,$key," graph.yaml
   ends: rolled-back
-  says: "no new SSH login"
+  says: "new SSH login"
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the operator gets a shell that is not installed
   edit: |-
     sed -i s,/bin/bash,/bin/zsh, graph.yaml
   ends: refused
   says: "/bin/zsh is not installed"
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: a syntax error in sudoers
   edit: |-
     sed -i 's/NOPASSWD: ALL/NOPASSWD ALL/' graph.yaml
   ends: rolled-back
-  says: "no new SSH login"
+  says: "new SSH login"
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: sshd is declared stopped
   edit: |-
     sed -i '/name: ssh$/,/state/s/running/stopped/' graph.yaml
   ends: refused
-  says: "type the host name"
+  says: "warning: lockout: "
+  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the firewall denies SSH
   edit: |-
     sed -i 's/port: 22$/&\n    action: deny/' graph.yaml
@@ -229,7 +244,8 @@
   edit: |-
     sed -i 's,port: 22$,&\n    action: deny\n  - port: 22\n    from: 198.51.100.0/24,' graph.yaml
   ends: rolled-back
-  says: "no new SSH login"
+  says: "new SSH login"
+  in_deploy: {ends: rolled-back, says: "SSH"}
 
 # Health checks run on the host, so they cannot see this one
 - name: the firewall denies the web port
@@ -270,12 +286,10 @@
   edit: |-
     echo 'X11Forwarding no' >>sshd.conf
   ends: harmless
-  says: "a new login works"
 - name: another open port
   edit: |-
     echo '  - port: 8443' >>graph.yaml
   ends: harmless
-  says: "a new login works"
 - name: a colleague gets sudo
   edit: |-
     sed -i 's/\[staff-ssh\]/[sudo, staff-ssh]/' graph.yaml

@@ -47,3 +47,36 @@ fn an_outdated_checkout_is_a_warning_or_on_request_an_error() {
     let rollback = anna.run("deploy rollback 1").shows(0, &["Deploy complete"]);
     assert!(!rollback.out.contains("commit"), "{rollback:?}");
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_rollback_stops_unattended_deploys_and_uncommitted_edits_only_warn() {
+    let fleet = LocalFleet::start(&[]);
+    let anna = &fleet.anna;
+    let commit = |text: &str| {
+        fleet.write_motd(anna, text);
+        let mut shell = clean_command(["sh", "-ec", "cd site; git init -q; git add .; git commit -qm edit"]);
+        ProgramOutput::run(shell.env("HOME", &anna.home).current_dir(&anna.home)).shows(0, &[]);
+    };
+    let job = || anna.run("deploy site --require-up-to-date");
+    anna.write(".gitconfig", "[user]\nname = a\nemail = a@example.org\n");
+    for text in ["good", "bad"] {
+        commit(text);
+        job().shows(0, &["Deploy complete"]);
+    }
+    anna.run("deploy rollback 1 -m outage").shows(0, &["All hosts run version 3"]);
+    commit("bad, and more");
+    job().shows(65, &["version 3 is a rollback by anna", "deploy once without --require-up-to-date"]);
+    assert_eq!(fleet.read("lb1", "motd").unwrap(), "good");
+    assert_eq!(anna.json("deploy site --plan")["checkout"]["reason"], "rollback");
+    anna.run("deploy site").shows(0, &["warning: version 3 is a rollback", "All hosts run version 4"]);
+    assert_eq!(anna.json("deploy site --plan --require-up-to-date")["checkout"], json!(null));
+
+    for text in ["draft", "hotfix"] {
+        fleet.write_motd(anna, text);
+        let own_edit = anna.run("deploy site").shows(0, &["Deploy complete"]);
+        assert!(!own_edit.out.contains("uncommitted edits"), "{own_edit:?}");
+    }
+    fleet.write_motd(anna, "bad, and more");
+    job().shows(0, &["warning: anna deployed version 6 with uncommitted edits", "Deploy complete"]);
+}

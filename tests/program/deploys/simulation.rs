@@ -2,7 +2,7 @@
 //!
 //! The laws: a host takes only newer versions that were signed for its site; never more than a quarter of a group is on
 //! trial, nor two masters; a version that breaks every host reaches no more than may fail; every deploy ends; going back
-//! is exact and loses no line; no host is good without its secret; `deploy back` leaves no version that is not done; and
+//! is exact and loses no line; no host is good without its secret; `deploy abort` leaves no version that is not done; and
 //! when the faults are over, every host has its labels and the newest version that is done. A good host names what it
 //! has not tried, and only a version that is done is tried twice.
 

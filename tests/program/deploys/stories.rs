@@ -77,7 +77,7 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
             "  web1  FAILED  exec[broken]",
             "  web1  rolled back to version 1 after",
             "Deploy stopped: 0 updated, 1 rolled back, 2 not started. All hosts run version 1.",
-            "`mgmt deploy continue` to skip web1",
+            "Fix the error and deploy again.\n",
         ],
     );
     assert_eq!((fleet.read("web1", "conf").unwrap(), fleet.read("web1", "added")), ("good".to_owned(), None));

@@ -24,7 +24,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
             (&["obeyed_site"], ImportAbove),
             (&["exchange", "kinds", "progress", "service"], ImportAbove),
             (&["prune"], ImportAbove),
-            (&["plan", "run_result", "settings", "upgrade"], ImportAbove),
+            (&["plan", "restored_access", "run_result", "settings", "upgrade"], ImportAbove),
             (&["action"], ImportAbove),
             (&["change"], ImportAbove),
             (&["deploy"], ImportAbove),

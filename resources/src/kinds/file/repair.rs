@@ -56,8 +56,8 @@ pub(super) async fn apply_repair(
     loop {
         let result = try_repair(host, drift, &change, context).await;
         if result.is_ok() {
-            let is_written = matches!(drift.repair, FileRepair::Write { .. });
-            change.done(is_written.then(|| (&*drift.desired.path, written_bytes(drift))));
+            let has_known_size = matches!(drift.repair, FileRepair::Write { .. }) && !is_produced(drift);
+            change.done(has_known_size.then(|| (&*drift.desired.path, written_bytes(drift))));
         }
         change.sync(&host.fsync).await;
         let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
@@ -80,6 +80,11 @@ fn is_as_checked(drift: &FileDrift) -> bool {
     };
     let stat = parent.entry_or_fault(desired).ok().and_then(|entry| entry.stat().ok());
     drift.steps.is_empty() && !drift.removes_directory() && is_same_version(stat.as_ref(), drift.present.as_ref())
+}
+
+/// Whether the contents are a download, whose size is not known in advance.
+fn is_produced(drift: &FileDrift) -> bool {
+    matches!(drift.desired.entry_type, DesiredType::File(DesiredContents::Produced(_)))
 }
 
 /// The size of the contents that a repair writes.
@@ -223,7 +228,7 @@ async fn write_file(
 
 /// Whether the file is missing, needs no name for a check, and is cheap to write a second time.
 fn is_simple_creation(drift: &FileDrift) -> bool {
-    let is_produced = matches!(drift.desired.entry_type, DesiredType::File(DesiredContents::Produced(_)));
+    let is_produced = is_produced(drift);
     drift.present.is_none() && drift.desired.check.is_none() && !is_produced && !may_block(drift)
 }
 

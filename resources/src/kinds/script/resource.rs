@@ -100,6 +100,10 @@ impl Drift for ScriptDrift {
         (!self.differences.losses.is_empty()).then_some("mgmt keeps no copy of what it replaces or removes")
     }
 
+    fn warnings(&self) -> &[String] {
+        &self.differences.notes
+    }
+
     fn removals(&self) -> Option<&Removals> {
         self.differences.removals.as_deref()
     }

@@ -44,7 +44,7 @@ pub(crate) struct Desired {
 }
 
 /// The expiry date by which mgmt ends the access of a user: 1970-01-03. People use day 0 or 1.
-pub(crate) const ACCESS_ENDED_DAY: i64 = 2;
+pub const ACCESS_ENDED_DAY: i64 = 2;
 
 /// The wanted end of an account.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -87,7 +87,8 @@ real one. The agent waits for the directory, and `mgmt apply` fails. To create t
 `mgmt confirm 'user[NAME]'`. mgmt cannot protect an account that it has never seen, so on a new host, order the
 resource after the directory client's service.",
     watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. Ignores notifications.",
-    undo: "However, both a rollback and `mgmt undo PATH` restore the authorized_keys file.",
+    undo: "However, a rollback restores the account's groups and SSH keys, and a `shell` or `expires` that allowed or \
+        ended its login. A new personal account stays, but expires. `mgmt undo PATH` restores the authorized_keys file.",
     example: "\
 resources:
   group:

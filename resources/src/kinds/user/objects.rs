@@ -78,7 +78,16 @@ pub(crate) fn has_forced_command(line: &str) -> bool {
     line.contains("command=\"")
 }
 
-fn expiry_day(name: &str) -> Result<Option<i64>, Fault> {
+/// Whether the number is one for people, and not for root or a service.
+pub const fn is_personal_uid(uid: u32) -> bool {
+    uid >= FIRST_PERSON && uid != NOBODY
+}
+
+/// The day on which an account ends, counted from 1970-01-01.
+///
+/// # Errors
+/// The shadow file cannot be read.
+pub fn expiry_day(name: &str) -> Result<Option<i64>, Fault> {
     Ok(shadow::read_entry(Path::new(SHADOW_FILE), name)?.and_then(|entry| entry.expires))
 }
 
@@ -157,7 +166,7 @@ pub(crate) fn presence(evidence: &Evidence, host: &HostServices) -> Result<Prese
             Some(gid) => gid != user.gid && user.groups.contains(&gid),
             None => false,
         },
-        (_, Some(user)) if user.uid < FIRST_PERSON || user.uid == NOBODY => return Ok(Presence::Changed),
+        (_, Some(user)) if !is_personal_uid(user.uid) => return Ok(Presence::Changed),
         (_, Some(user)) => expiry_day(&user.name)? != Some(ACCESS_ENDED_DAY),
     };
     Ok(if is_there { Presence::Intact } else { Presence::Gone })

@@ -39,7 +39,11 @@ struct PresentKeys {
     text: Vec<u8>,
     /// Whether directory and file belong to the user alone.
     is_private: bool,
+    file: Option<FileId>,
 }
+
+/// A device and an inode.
+type FileId = (u64, u64);
 
 /// The file of keys before and after a repair, for a plan. Without `user`, the account is new. Without `keys`, it is
 /// removed.
@@ -69,13 +73,13 @@ pub(super) fn write(user: &AccountUser, keys: &dyn KeysEdit, safety: &Safeguards
     static TURNS: [parking_lot::Mutex<()>; 16] = [const { parking_lot::Mutex::new(()) }; 16];
     let _turn = TURNS[user.uid as usize % TURNS.len()].lock();
     // This refuses the links of the user before anything is copied.
-    read(user)?;
+    let verified = read(user)?.1.file;
     let directory = user.home.join(DIRECTORY);
     let paths = [(directory.clone(), PathChange::Attributes), (directory.join(FILE), PathChange::Entry)];
     // Public keys are kept also for a sensitive resource, whose secret is its password.
     let mut change = safety.change(&paths, cause, Keep::ALWAYS)?;
     for _ in 0..EDIT_ATTEMPTS_MAX {
-        if try_write(user, keys, &change)? {
+        if try_write(user, keys, &change, verified)? {
             change.done(None);
             return Ok(());
         }
@@ -84,10 +88,15 @@ pub(super) fn write(user: &AccountUser, keys: &dyn KeysEdit, safety: &Safeguards
 }
 
 /// Returns false, and leaves the file alone, if another program has changed it meanwhile.
-fn try_write(user: &AccountUser, keys: &dyn KeysEdit, change: &Change<'_>) -> Result<bool, Fault> {
+fn try_write(
+    user: &AccountUser,
+    keys: &dyn KeysEdit,
+    change: &Change<'_>,
+    verified: Option<FileId>,
+) -> Result<bool, Fault> {
     let path = user.home.join(DIRECTORY);
     let fault = |error: Errno| Fault::path("write keys into", &path, error);
-    let (home, present) = read(user)?;
+    let (home, present) = read_again(user, verified)?;
     let directory = match present.directory {
         Some(directory) => directory,
         None => {
@@ -110,7 +119,7 @@ fn try_write(user: &AccountUser, keys: &dyn KeysEdit, change: &Change<'_>) -> Re
     let mut file = File::from(selinux::creating(&path.join(FILE), FileType::RegularFile, create)?.map_err(fault)?);
     file.write_all(&text).map_err(|error| Fault::path("write keys into", &path, error))?;
     fchown(&file, uid, gid).and_then(|()| fsync(&file)).map_err(fault)?;
-    if read(user)?.1.text != present.text {
+    if read_again(user, verified)?.1.text != present.text {
         unlinkat(&directory, NEW_FILE, AtFlags::empty()).map_err(fault)?;
         return Ok(false);
     }
@@ -122,6 +131,11 @@ fn try_write(user: &AccountUser, keys: &dyn KeysEdit, change: &Change<'_>) -> Re
 }
 
 fn read(user: &AccountUser) -> Result<(OwnedFd, PresentKeys), Fault> {
+    read_again(user, None)
+}
+
+/// `verified` is a file that was safe to read. The restore point may have linked it since.
+fn read_again(user: &AccountUser, verified: Option<FileId>) -> Result<(OwnedFd, PresentKeys), Fault> {
     let home = resolver::open(&user.home, OFlags::RDONLY | OFlags::DIRECTORY).map_err(|error| match error {
         ResolveError::Untrusted(link) => link.fault(&user.home),
         ResolveError::Os(error) => {
@@ -131,7 +145,7 @@ fn read(user: &AccountUser) -> Result<(OwnedFd, PresentKeys), Fault> {
     })?;
     let path = user.home.join(DIRECTORY);
     let Some(directory) = open_directory(home.as_fd(), &path)? else {
-        return Ok((home, PresentKeys { directory: None, text: Vec::new(), is_private: false }));
+        return Ok((home, PresentKeys { directory: None, text: Vec::new(), is_private: false, file: None }));
     };
     let stat = fstat(&directory).map_err(|error| Fault::path("read", &path, error))?;
     check_owner(&stat, user, &path)?;
@@ -142,15 +156,21 @@ fn read(user: &AccountUser) -> Result<(OwnedFd, PresentKeys), Fault> {
     let file = match openat(&directory, FILE, flags, Mode::empty()) {
         Ok(file) => file,
         Err(Errno::NOENT) => {
-            return Ok((home, PresentKeys { directory: Some(directory), text: Vec::new(), is_private: false }));
+            return Ok((
+                home,
+                PresentKeys { directory: Some(directory), text: Vec::new(), is_private: false, file: None },
+            ));
         }
         Err(Errno::LOOP) => return Err(symbolic_link(&path)),
         Err(error) => return Err(fault(error)),
     };
     let stat = fstat(&file).map_err(fault)?;
-    // A user could link a file of root here, and would get a copy of it.
-    if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile || stat.st_nlink != 1 {
-        return Err(Fault::path("read", &path, "it is not a regular file, or has other hard links"));
+    if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+        return Err(Fault::path("read", &path, "it is not a regular file"));
+    }
+    let id = (stat.st_dev, stat.st_ino);
+    if verified != Some(id) {
+        check_links(&stat, user, &path)?;
     }
     check_owner(&stat, user, &path)?;
     let mut text = Vec::new();
@@ -160,7 +180,7 @@ fn read(user: &AccountUser) -> Result<(OwnedFd, PresentKeys), Fault> {
         return Err(Fault::path("edit", &path, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
     }
     let is_private = is_private && self::is_private(&stat, user, FILE_MODE);
-    Ok((home, PresentKeys { directory: Some(directory), text, is_private }))
+    Ok((home, PresentKeys { directory: Some(directory), text, is_private, file: Some(id) }))
 }
 
 fn open_directory(home: std::os::fd::BorrowedFd<'_>, path: &Path) -> Result<Option<OwnedFd>, Fault> {
@@ -182,6 +202,15 @@ fn symbolic_link(path: &Path) -> Fault {
 }
 
 /// Fails if a directory or file belongs to another user: it was put there, and its contents are not for this one.
+/// A user could link a file of root here, and would get a copy of it. A link to the user's own file is harmless, and must
+/// not block a revocation.
+fn check_links(stat: &Stat, user: &AccountUser, path: &Path) -> Result<(), Fault> {
+    if stat.st_nlink == 1 || stat.st_uid == user.uid {
+        return Ok(());
+    }
+    Err(Fault::path("read", path, format!("it has other hard links, and does not belong to {}", user.name)))
+}
+
 fn check_owner(stat: &Stat, user: &AccountUser, path: &Path) -> Result<(), Fault> {
     if stat.st_uid == user.uid || stat.st_uid == 0 {
         return Ok(());
@@ -275,7 +304,11 @@ mod tests {
         assert!(write(&user, &keys).unwrap_err().to_string().contains("symbolic link"));
         fs::remove_file(&file).unwrap();
         fs::hard_link(elsewhere.path().join("secret"), &file).unwrap();
-        assert!(write(&user, &keys).unwrap_err().to_string().contains("hard links"));
+        let stranger = AccountUser { uid: user.uid + 1, ..user.clone() };
+        let refusal = check_links(&rustix::fs::stat(&file).unwrap(), &stranger, &file).unwrap_err();
+        assert!(refusal.to_string().contains("hard links"));
+        write(&user, &keys).unwrap();
+        assert!(fs::read_to_string(&file).unwrap().contains(KEY));
         assert_eq!(fs::read_to_string(elsewhere.path().join("secret")).unwrap(), "x");
     }
 

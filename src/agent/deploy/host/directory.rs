@@ -174,7 +174,8 @@ impl DeployDirectory {
         let Some(name) = names.iter().find(|name| self.path(name).exists()) else { return Vec::new() };
         let rollback = Rollback {
             restore_point: name,
-            version: verification.manifest.number,
+            title: &format!("version {}", verification.manifest.number),
+            sent_site: None,
             login_groups: verification.baseline.login_groups.as_ref(),
             undo_commands: &verification.manifest.policy.undo,
         };

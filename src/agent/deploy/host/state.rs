@@ -56,18 +56,27 @@ pub struct VerificationBaseline {
     /// Whether the permit said that a host of the same group already passed verification.
     #[serde(rename = "is_later", default, skip_serializing_if = "std::ops::Not::not")]
     pub has_short_soak: bool,
+    /// If the version only revokes people's access: the resources that do so. Verification ignores all others, and the
+    /// health checks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocations: Option<BTreeSet<String>>,
 }
 
 impl VerificationBaseline {
     /// Whether verification ignores a resource. A resource that lacked a file is ignored only while the file is still
     /// missing.
     pub fn excuses(&self, resource: &ResourceFacts) -> bool {
-        self.ignored.contains(&resource.name)
+        self.ignores(&resource.name)
             || (resource.reason == Some(Reason::HostFile) && self.without_file.contains(&resource.name))
+    }
+
+    /// Whether a failure of this resource has nothing to do with the version.
+    pub fn ignores(&self, resource: &str) -> bool {
+        self.ignored.contains(resource) || self.revocations.as_ref().is_some_and(|own| !own.contains(resource))
     }
 }
 
-/// A version that the host is applying, verifying or rolling back. `mgmt deploy back` creates one for a version that
+/// A version that the host is applying, verifying or rolling back. `mgmt deploy abort` creates one for a version that
 /// was already verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionVerification {
@@ -82,7 +91,7 @@ pub struct VersionVerification {
     pub is_rolling_back: bool,
 }
 
-/// The versions to which `mgmt deploy back` can return a verified host.
+/// The versions to which `mgmt deploy abort` can return a verified host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackTargets {
     /// The previous version. `None` stands for the host's local graph.
@@ -111,7 +120,7 @@ pub enum StateChange {
     InputsArrived(Unverified),
     /// The host begins to roll back, for this reason.
     RollBack(String),
-    /// The host begins to roll back, because this operator ran `mgmt deploy back`.
+    /// The host begins to roll back, because this operator ran `mgmt deploy abort`.
     Abort(String),
     /// Adds to the reason for the rollback, for example what could not be restored.
     AppendReason(String),
@@ -372,8 +381,8 @@ impl HostDeployState {
         self.set_stage(HostStage::Verified, "");
         self.last_applied.iter_mut().for_each(|offer| offer.unverified.clone_from(&remainder.unverified));
         self.lacking.clone_from(&remainder.lacking);
-        self.last_baseline =
-            Some(verification.baseline).filter(|it| !self.lacking.is_empty() || !it.without_file.is_empty());
+        let baseline = VerificationBaseline { revocations: None, ..verification.baseline };
+        self.last_baseline = Some(baseline).filter(|it| !self.lacking.is_empty() || !it.without_file.is_empty());
     }
 
     /// Begins to roll back the version that is being verified, or else the running version if it has a rollback target.

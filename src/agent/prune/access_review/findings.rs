@@ -5,18 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use mgmt_base::plural::some_of;
 use mgmt_host::system::accounts::sshd_config::SshdConfig;
 use mgmt_resources::remnants::administrators::{AccessOutlook, AccountAccess, Certainty};
+use serde::{Deserialize, Serialize};
+
+use super::revocation::AccessEffects;
 
 const DEFAULT_SSH_PORT: u16 = 22;
 const ROOT: &str = "root";
 
 /// What a plan means for access to the host.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessReview {
     /// Whether the plan changes sshd, PAM, sudo, a firewall or the operator's account.
     pub needs_login_test: bool,
     /// A lockout of the operator or the last administrator that no login test could prevent. `warnings` has it too.
     pub lockout: Option<String>,
     pub warnings: Vec<String>,
+    pub effects: AccessEffects,
 }
 
 #[derive(Debug, Default)]

@@ -1,5 +1,6 @@
 //! Takes an apply from its finished copy to the moment when its graph runs. After a failure, everything is as it was.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,10 +12,8 @@ use tokio::task::block_in_place;
 use super::health::is_existing_problem;
 use super::host::ChangedHost;
 use super::local::LocalChange;
-use crate::change::checks::run_check;
 use crate::change::login_groups::LoginGroups;
-use crate::change::machine::{ChangeMachine, ChangeStage, HostStep, Protection};
-use crate::change::notes::LoginState;
+use crate::change::machine::{ChangeMachine, HostStep, Protection};
 use crate::handover::applies::{ApplyExecution, ApplyOrder};
 use crate::handover::history::ApplyHistory;
 use crate::handover::installed_site::DirectoryId;
@@ -22,11 +21,9 @@ use crate::handover::open_apply::{OpenApply, PreviousSite};
 use crate::handover::site_directory::StagedSite;
 use crate::handover::site_policy::SitePolicy;
 use crate::handover::steps::HandoverStep;
-use crate::handover::store::RESTORE_POINT;
-use crate::handover::terms::{ApplyTerms, LoginTerms, SiteSource};
+use crate::handover::terms::{ApplyTerms, SiteSource};
 use crate::handover::version::{SiteVersion, VersionResult};
 use crate::run::control_handler::AgentControlHandler;
-use crate::service::pauses::BootMoment;
 
 pub(super) async fn begin(control: &Arc<AgentControlHandler>, order: ApplyOrder) -> Result<LocalChange, Failure> {
     let applies = &control.applies;
@@ -70,24 +67,8 @@ async fn read_policy(control: &AgentControlHandler, order: &ApplyOrder) -> Resul
     let labels = control.options().site.facts.labels;
     let read = |graph: &Path| block_in_place(|| SitePolicy::read(graph, &control.hostname, &labels));
     let mut policy = read(&order.copy.join(&order.offer.graph))?;
-    if !order.terms.runs_checks {
-        policy.has_skipped_checks = !std::mem::take(&mut policy.checks).is_empty();
-    }
-    for check in policy.checks.iter_mut().filter(|check| check.before) {
-        check.is_excused = run_check(&check.command).await.is_err();
-    }
-    let has_excuses = policy.checks.iter().any(|check| check.is_excused);
-    let running = control.running_graph_in(&order.site.path).filter(|_| has_excuses);
-    let Some(Ok(previous)) = running.map(|graph| read(&order.site.path.join(graph))) else { return Ok(policy) };
-    // A check that replaces a passing one, for example with another port, cannot be expected to pass beforehand.
-    let mut replaces_passing_check = false;
-    for replaced in previous.checks.iter().filter(|check| !policy.has_check(&check.command)) {
-        replaces_passing_check |= run_check(&replaced.command).await.is_ok();
-    }
-    if replaces_passing_check {
-        let new = policy.checks.iter_mut().filter(|check| !previous.has_check(&check.command));
-        new.for_each(|check| check.is_excused = false);
-    }
+    let previous = || read(&order.site.path.join(control.running_graph_in(&order.site.path)?)).ok();
+    policy.prepare_checks(&order.terms, previous).await;
     Ok(policy)
 }
 
@@ -106,6 +87,7 @@ fn with_next_apply(
         setting: site.setting_line()?,
         pauses: Vec::new(),
         login_groups: login_groups.map_err(|fault| Failure::new(Exit::Failed, fault))?,
+        refreshes: BTreeSet::new(),
     };
     let mut history = control.applies.history();
     adopt_running_site(&mut history, control, &site.path);
@@ -113,26 +95,11 @@ fn with_next_apply(
     let staged = site.stage(&order.copy, &control.state_dir)?;
     let problems = control.health().resources.into_iter().filter(is_existing_problem);
     history.serial += 1;
+    let version = next_version(&history, order, &staged, is_unedited);
     history.open = Some(OpenApply {
-        version: next_version(&history, order, &staged, is_unedited),
-        by: order.by.clone(),
-        terms: terms.clone(),
         is_manual_rollback: offer.restores.is_some(),
-        policy,
-        site: site.clone(),
-        staged: staged.path,
-        previous,
         ignored: problems.map(|resource| resource.name).collect(),
-        stage: ChangeStage::Applying,
-        began: BootMoment::now(),
-        starts: 0,
-        applied: None,
-        soak: None,
-        login: (terms.login == LoginTerms::Test && terms.can_roll_back()).then_some(LoginState::Expected),
-        is_login_confirmed: false,
-        deadline: None,
-        reason: None,
-        remarks: Vec::new(),
+        ..OpenApply::new(version, terms.clone(), policy, site.clone(), staged.path, previous)
     });
     Ok(history)
 }
@@ -180,8 +147,9 @@ fn next_version(history: &ApplyHistory, order: &ApplyOrder, staged: &StagedSite,
 /// Makes the change ready to be rolled back, and saves it.
 async fn prepare(host: &ChangedHost, history: ApplyHistory) -> Result<(), Failure> {
     let applies = &host.0.applies;
-    let protection = history.open.as_ref().map_or(Protection::None, |open| open.terms.protection());
-    let protected = protect(host, protection).await;
+    let terms = &history.open.as_ref().expect("it was just opened").terms;
+    let protection = terms.protection();
+    let protected = protect(host, terms).await;
     // The history has to know the staged copy in any case, so that it is cleaned up.
     let saved = applies.replace(history);
     match protected.and(saved) {
@@ -195,16 +163,17 @@ async fn prepare(host: &ChangedHost, history: ApplyHistory) -> Result<(), Failur
     }
 }
 
-async fn protect(host: &ChangedHost, protection: Protection) -> Result<(), Failure> {
-    let directory = &host.0.applies.store.0;
-    for step in ChangeMachine::prepare(protection) {
+async fn protect(host: &ChangedHost, terms: &ApplyTerms) -> Result<(), Failure> {
+    let directory = &host.0.applies.store.directory;
+    let name = host.0.applies.store.restore_point();
+    for step in ChangeMachine::prepare(terms.protection()) {
         if step == HostStep::ArmRescue {
             host.arm_rescue().await?;
         } else {
             // A killed agent may have left the restore point of another apply.
-            block_in_place(|| directory.discard(RESTORE_POINT))
-                .map_err(|error| Failure::path("remove", &directory.path(RESTORE_POINT), &error))?;
-            host.open_restore_point(RESTORE_POINT)?;
+            block_in_place(|| directory.discard(name))
+                .map_err(|error| Failure::path("remove", &directory.path(name), &error))?;
+            host.open_restore_point(name, &terms.access.grants)?;
         }
     }
     Ok(())

@@ -9,6 +9,7 @@ use mgmt_engine::Id;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 
+use crate::handover::open_apply::OpenApply;
 use crate::run::control_handler::AgentControlHandler;
 
 /// Whether a resource has a problem of its own, for which a later change is not to blame.
@@ -24,28 +25,27 @@ pub(super) struct AppliedHealth {
 }
 
 /// Why verification passes over a resource that is not OK.
-fn exemption(resource: &ResourceFacts, ignored: &BTreeSet<String>, is_dry_run: bool) -> Option<&'static str> {
+fn exemption(resource: &ResourceFacts, open: &OpenApply, is_dry_run: bool) -> Option<&'static str> {
     match resource.reason {
         _ if resource.lasting_state() == VertexState::Held => Some("needs confirmation"),
-        _ if ignored.contains(&resource.name) && resource.is_failing() => Some("was already failing"),
+        _ if open.ignored.contains(&resource.name) && resource.is_failing() => Some("was already failing"),
+        _ if open.terms.is_unrelated(&resource.name) && resource.is_failing() => {
+            Some("failing, and unrelated to the revocation")
+        }
         Some(Reason::Pause) => Some("paused"),
         Some(Reason::Noop) if is_dry_run => Some("noop"),
         Some(Reason::Mount) if !resource.is_failing() => Some("waiting for a mount"),
         // It only waits, as it did before, so there is nothing to report.
-        _ if ignored.contains(&resource.name) => Some(""),
+        _ if open.ignores(&resource.name) => Some(""),
         _ => None,
     }
 }
 
 /// `changed` are the resources whose declarations the apply changed.
-pub(super) fn applied_health(
-    control: &AgentControlHandler,
-    ignored: &BTreeSet<String>,
-    changed: &BTreeSet<Id>,
-) -> AppliedHealth {
+pub(super) fn applied_health(control: &AgentControlHandler, open: &OpenApply, changed: &BTreeSet<Id>) -> AppliedHealth {
     let index = control.records.index();
-    let mut failed_units = control.records.change_log.failed_units(ignored);
-    failed_units.retain(|id, _| !ignored.contains(&id.to_string()));
+    let mut failed_units = control.records.change_log.failed_units(&open.ignored);
+    failed_units.retain(|id, _| !open.ignores(&id.to_string()));
     let mut unverified = Vec::new();
     let mut resources = Vec::new();
     for vertex in control.snapshot_where(VertexDetails::is_notable).vertices {
@@ -53,7 +53,7 @@ pub(super) fn applied_health(
         facts.makers = index.inputs.makers_for(&vertex.id);
         let is_new = !facts.is_tried && changed.contains(&vertex.id);
         facts.role = if is_new { VerificationRole::New } else { VerificationRole::Known };
-        if let Some(cause) = exemption(&facts, ignored, control.host.noop) {
+        if let Some(cause) = exemption(&facts, open, control.host.noop) {
             facts.role = VerificationRole::Ignored;
             let has_nothing_to_do =
                 facts.reason == Some(Reason::Pause) && !facts.has_kept_drift && !facts.has_kept_refresh;

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::failure::Failure;
-use mgmt_base::plural::some_of;
 use mgmt_engine::resource::CheckEffect;
-use mgmt_resources::traits::Subject;
+use mgmt_resources::remnants::administrators::grants::GrantChanges;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
+use crate::change::account_changes;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::kinds::subject_of;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::selector::ResourceSelector;
 
@@ -25,15 +24,16 @@ const PREVIOUS_GRAPH_WAIT: Duration = Duration::from_secs(30);
 pub(in crate::run) struct ChangedHost(pub(in crate::run) Arc<AgentControlHandler>);
 
 impl ChangedHost {
-    /// Starts saving what repairs replace, and saves the ledger. `name` is that of the restore point.
-    pub(in crate::run) fn open_restore_point(&self, name: &str) -> Result<(), Failure> {
+    /// Starts saving what repairs replace, and saves the ledger and the accounts. `name` is that of the restore point.
+    pub(in crate::run) fn open_restore_point(&self, name: &str, grants: &GrantChanges) -> Result<(), Failure> {
         let AgentControlHandler { deploys, host, pruner, engine, .. } = &*self.0;
         let path = deploys.directory.path(name);
         block_in_place(|| {
             host.safety.restore_point.open(&path).map_err(|error| Failure::path("write", &path, &error))?;
             // The copy must have what the latest repairs created and removed.
             pruner.settle(pruner.has_removals().then(|| engine.snapshot()).as_ref());
-            pruner.file.save_copy(&path)
+            pruner.file.save_copy(&path)?;
+            account_changes::record(&path, grants, &host.accounts)
         })
     }
 
@@ -94,15 +94,11 @@ impl ChangedHost {
         self.wait_until_idle(CANCEL_WAIT).await;
     }
 
-    /// Waits for the graph that a rollback loaded, and lets commands run again. Returns a remark on changed accounts.
+    /// Waits for the graph that a rollback loaded, and lets commands run again. Returns a remark on restored access.
     pub(in crate::run) async fn settle_previous_graph(&self) -> Option<String> {
         self.wait_until_idle(PREVIOUS_GRAPH_WAIT).await;
         self.0.host.safety.set_repeats_no_commands(false);
-        // The engine was empty before, so each change is the work of the previous graph.
-        let vertices = self.0.snapshot().vertices;
-        let accounts = vertices.iter().filter(|it| it.changes > 0 && subject_of(&it.id) == Subject::Account);
-        let names = some_of(accounts.map(|it| &it.id));
-        (!names.is_empty()).then(|| format!("accounts reverted, with any revoked access: {names}"))
+        block_in_place(|| self.0.deploys.directory.restored_access().settle(&self.0.host))
     }
 
     async fn wait_until_idle(&self, limit: Duration) {

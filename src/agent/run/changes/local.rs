@@ -1,4 +1,4 @@
-//! Runs the [`ChangeMachine`] of one `mgmt apply --agent`, and executes its actions.
+//! Runs the [`ChangeMachine`] of one `mgmt apply --agent` or `--ssh`, and executes its actions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::handover::applies::{ApplyFindings, LocalApplies};
 use crate::handover::open_apply::{LOGIN_TIME, OpenApply, QUESTION_TIME};
 use crate::handover::steps::HandoverStep;
+use crate::handover::store::ApplyRoute;
 use crate::handover::version::{ApplyOutcome, VersionResult};
 use crate::kinds::subject_of;
 use crate::run::control_handler::AgentControlHandler;
@@ -88,17 +89,37 @@ impl LocalChange {
 
     /// Cancel safe for a change that cannot be rolled back.
     pub(super) async fn run(&mut self) {
-        let is_verifying = |open: &OpenApply| matches!(open.stage, ChangeStage::Applying | ChangeStage::Soaking);
-        if let Some(open) = self.applies().open_apply().filter(is_verifying) {
+        if let Some(open) = self.applies().open_apply().filter(OpenApply::is_undecided) {
             match self.wait_until_applied(&open).await {
                 Ok(()) => self.start_verification(&open),
                 Err(reason) => self.save(Transition::Fail(reason)),
             }
         }
+        self.run_machine(|_| true).await;
+    }
+
+    /// For a run whose resources have all finished. Returns when the change is kept or has failed. Cancel safe.
+    pub(super) async fn verify(&mut self) {
+        if let Some(open) = self.applies().open_apply() {
+            self.start_verification(&open);
+            self.run_machine(OpenApply::is_undecided).await;
+        }
+    }
+
+    /// Ends the part of a run over SSH. If verification has no result yet, the change fails for this reason.
+    pub(super) fn hand_back(mut self, interruption: String) {
+        if self.applies().open_apply().is_some_and(|open| open.is_undecided()) {
+            self.save(Transition::Fail(interruption));
+        }
+        let findings = std::mem::take(&mut self.findings);
+        self.applies().execution.lock().findings = findings;
+    }
+
+    async fn run_machine(&mut self, continues: fn(&OpenApply) -> bool) {
         let start = Instant::now();
         let mut machine = ChangeMachine::default();
         let mut event = ChangeEvent::Done;
-        while let Some(open) = self.applies().open_apply() {
+        while let Some(open) = self.applies().open_apply().filter(continues) {
             let actions = machine.handle(event, &self.open_change(&open), start.elapsed());
             event = ChangeEvent::Done;
             for action in actions {
@@ -169,7 +190,8 @@ impl LocalChange {
             || (!open.policy.checks.is_empty() && changed.iter().any(|id| !index.traits(id).writes_contents()));
         let soak = if concerns_service { control.applies.shorten(open.terms.soak) } else { Duration::ZERO };
         let has_changes = open.starts > 0 || !changed.is_empty();
-        self.excused_until = has_changes.then(|| Instant::now() + control.applies.shorten(CHECK_PATIENCE));
+        self.excused_until = (has_changes && !open.terms.only_revokes())
+            .then(|| Instant::now() + control.applies.shorten(CHECK_PATIENCE));
         // A resource that the change has cured is verified like any other.
         let remaining = control.health().resources.into_iter().filter(is_existing_problem);
         let remaining: BTreeSet<_> = remaining.map(|resource| resource.name).collect();
@@ -284,6 +306,9 @@ impl LocalChange {
 
     fn close(&mut self, result: VersionResult) {
         let Some(outcome) = self.host.0.applies.close(result, std::mem::take(&mut self.findings)) else { return };
+        if self.applies().store.route == ApplyRoute::Ssh {
+            return;
+        }
         let ApplyOutcome { version, result, reason, remarks, .. } = outcome;
         let details: String = reason.iter().chain(&remarks).map(|text| format!("; {text}")).collect();
         let records = &self.host.0.records;
@@ -305,6 +330,10 @@ impl LocalChange {
         match step {
             HostStep::Sample(delay) => return ChangeEvent::Sampled(Box::new(self.sample(delay).await)),
             HostStep::RunChecks => return ChangeEvent::Checked(self.run_checks(open).await),
+            // No agent has to survive the change.
+            HostStep::CheckProgram if self.applies().store.route == ApplyRoute::Ssh => {
+                return ChangeEvent::ProgramChecked(Ok(false));
+            }
             HostStep::CheckProgram => {
                 let result = self.host.check_program().await;
                 let is_old_problem = result.as_ref().err() == self.program_problem.as_ref();
@@ -334,12 +363,12 @@ impl LocalChange {
         }
         let control = &self.host.0;
         let Some(open) = control.applies.open_apply() else { return VerificationSample::default() };
-        let health = applied_health(control, &open.ignored, &self.declared);
+        let health = applied_health(control, &open, &self.declared);
         self.findings.unverified = health.unverified;
         let judged = verdict(&health.facts, Consumer::Verification);
         let refusal = judged.conditions_with(Grade::Critical).next().map(ToString::to_string);
         let mut stopped = control.records.change_log.take_stopped();
-        stopped.retain(|(service, _)| !open.ignored.contains(service));
+        stopped.retain(|(service, _)| !open.ignores(service));
         VerificationSample {
             refusal: self.operator_objection().or(refusal),
             health: ResourceHealth::judge(&health.facts, true),
@@ -366,7 +395,11 @@ impl LocalChange {
                 result = run_check(&check.command).await;
             }
             if let Err(failure) = result {
-                let why = "It already failed before this apply, so it causes no rollback unless it has `before: false`";
+                let why = if open.terms.only_revokes() {
+                    "This apply only revokes access, so the check causes no rollback"
+                } else {
+                    "It already failed before this apply, so it causes no rollback unless it has `before: false`"
+                };
                 self.findings.failed_check = Some(check.command.clone());
                 self.findings.reason = Some(format!("{}. {why}", failure.with_output().trim_end_matches('.')));
                 break;

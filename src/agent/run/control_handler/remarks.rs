@@ -103,6 +103,7 @@ impl AgentControlHandler {
         }
         warnings.extend(self.remnants().warnings_with_command());
         warnings.extend(self.deploys.leftover_remarks().0);
+        warnings.extend(self.deploys.directory.restored_access().warning(&self.host));
         warnings
     }
 

@@ -1,7 +1,7 @@
 //! Runs this host's [`DeployMachine`], and executes its actions on the disk and the engine. It also samples the health
 //! of the graph that is being verified.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,10 +30,11 @@ use crate::deploy::host::directory::RESTORE_POINT;
 use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment};
 use crate::deploy::host::reach::{call_members, closed_mesh_port, probe, reach_before, ssh_ports};
 use crate::deploy::host::state::{HostDeployState, StateChange, VerificationBaseline, VersionVerification};
-use crate::deploy::records::{HostStage, OfferReport};
+use crate::deploy::records::{HostStage, OfferReport, Unverified};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
+use crate::prune::AccessEffects;
 use crate::run::changes::host::ChangedHost;
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::records::change_log::stopped_service;
@@ -60,6 +61,12 @@ struct DeployExecutor {
     sample_cost: Duration,
     /// What witnesses have reached before this version. A claim that is repeated makes no new connections.
     reached: Option<(ContentHash, VerificationBaseline)>,
+    /// What each planned version does to access, by the hash of its manifest.
+    planned_access: BTreeMap<ContentHash, AccessEffects>,
+    /// The same for the version whose permit was claimed last.
+    claimed_access: AccessEffects,
+    /// The failure of a health check that cannot fail the version, because the version only revokes access.
+    excused_check: Option<String>,
 }
 
 /// Runs until it is dropped.
@@ -75,6 +82,9 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         report_at: start,
         sample_cost: Duration::ZERO,
         reached: None,
+        planned_access: BTreeMap::new(),
+        claimed_access: AccessEffects::default(),
+        excused_check: None,
     };
     loop {
         let state = if control.deploys.applies_versions { control.deploys.state() } else { HostDeployState::default() };
@@ -118,11 +128,21 @@ impl DeployExecutor {
             }
             DeployAction::Warn(why) => control
                 .set_warning("deploy", Some(format!("deploy: {why}. Fix the cause; the agent retries automatically"))),
-            DeployAction::Plan(manifest) => return Ok(DeployEvent::Planned(self.follower.plan(&manifest).await)),
+            DeployAction::Plan(manifest) => {
+                let (report, access) = self.follower.plan(&manifest).await;
+                self.planned_access.insert(manifest.hash(), access);
+                return Ok(DeployEvent::Planned(report));
+            }
             DeployAction::Claim(claim) => {
                 return self.claim(&claim.0, &claim.1, &claim.2).await.map(DeployEvent::Claimed);
             }
-            DeployAction::Save(change) => deploys.save(&change).map(|()| self.announce(&change))?,
+            DeployAction::Save(change) => {
+                deploys.save(&change)?;
+                if matches!(change, StateChange::Pass(_)) && deploys.state().runs.is_some_and(|it| !it.is_rollback()) {
+                    block_in_place(|| directory.restored_access().keep_version(&self.claimed_access));
+                }
+                self.announce(&change);
+            }
             DeployAction::ShelveRestorePoint(version) => on_disk(&|| directory.shelve_restore_point(version))?,
             DeployAction::DiscardRestorePoints => on_disk(&|| directory.discard_restore_points())?,
             DeployAction::DiscardFiles if let Some(node) = deploys.mesh.node() => deploys.tidy(&node).await,
@@ -145,7 +165,7 @@ impl DeployExecutor {
         let control = Arc::clone(&self.control);
         let yields = |event| Ok(DeployEvent::Change(event));
         match step {
-            HostStep::OpenRestorePoint => self.host.open_restore_point(RESTORE_POINT)?,
+            HostStep::OpenRestorePoint => self.host.open_restore_point(RESTORE_POINT, &self.claimed_access.grants)?,
             HostStep::CloseRestorePoint => self.host.close_restore_point(),
             HostStep::ArmRescue => self.host.arm_rescue().await?,
             HostStep::DisarmRescue => self.host.disarm_rescue().await,
@@ -155,7 +175,11 @@ impl DeployExecutor {
             HostStep::RetryFailed => self.retry_failed(&self.verification()),
             HostStep::RunChecks => {
                 self.host.repeat_observations();
-                let result = self.run_checks(&self.verification().manifest, CheckTime::AfterChange).await;
+                let VersionVerification { manifest, baseline, .. } = self.verification();
+                let mut result = self.run_checks(&manifest, CheckTime::AfterChange).await;
+                if baseline.revocations.is_some() {
+                    self.excused_check = std::mem::replace(&mut result, Ok(())).err();
+                }
                 return yields(ChangeEvent::Checked(result));
             }
             HostStep::CallMembers => {
@@ -231,9 +255,18 @@ impl DeployExecutor {
         offer: &SiteOffer,
     ) -> Result<Option<VerificationBaseline>, Failure> {
         let (control, deploys) = (&self.control, &self.control.deploys);
-        self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
-            Failure::new(Exit::Failed, format!("{why} before any change was made: {BLOCKING_CHECK_REMEDY}"))
-        })?;
+        self.claimed_access = self.planned_access.get(&manifest.hash()).cloned().unwrap_or_default();
+        self.excused_check = None;
+        // A new host had nothing revoked. The warning waits until a right is in effect.
+        if manifest.is_rollback() && deploys.state().has_version() {
+            block_in_place(|| deploys.directory.restored_access().add_manual_rollback(&self.claimed_access));
+        }
+        let revocations = self.claimed_access.revocations.clone();
+        if revocations.is_none() {
+            self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
+                Failure::new(Exit::Failed, format!("{why} before any change was made: {BLOCKING_CHECK_REMEDY}"))
+            })?;
+        }
         let Some(node) = deploys.mesh.node() else { return Ok(None) };
         if self.reached.as_ref().is_none_or(|(hash, _)| *hash != manifest.hash()) {
             let accepts_lockout = offer.rollout.number == manifest.number && offer.rollout.logins.accepts_lockout;
@@ -255,6 +288,7 @@ impl DeployExecutor {
             mesh_port,
             has_login,
             login_groups,
+            revocations,
             ..baseline
         }))
     }
@@ -286,6 +320,8 @@ impl DeployExecutor {
     async fn load_for_verification(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
         let (control, old_graph) = (&self.control, self.control.engine.graph());
         self.changes_before = Some(control.counters.changes());
+        // The machine plans each version again right before it claims the permit.
+        self.planned_access.clear();
         let loaded = control.deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
         let changed = changed_declarations(&old_graph, &control.engine.graph());
         let files = || block_in_place(|| control.deploys.changed_files(manifest.files));
@@ -328,13 +364,25 @@ impl DeployExecutor {
             health.unsettled =
                 block_in_place(|| index.inputs.has_arrival()).then(|| "a new file is being read".to_owned());
         }
+        if let Some(health) = &mut sample.health
+            && verification.baseline.revocations.is_some()
+        {
+            health.remainder.unverified.excused = self.excused_failures(&facts);
+        }
         let events = self.events.get_or_insert_with(|| control.events().follow(0).1);
         while let Ok(event) = events.try_recv() {
             let stopped = stopped_service(&event);
-            sample.stopped.extend(stopped.filter(|(service, _)| !verification.baseline.ignored.contains(service)));
+            sample.stopped.extend(stopped.filter(|(service, _)| !verification.baseline.ignores(service)));
         }
         self.sample_cost = start.elapsed();
         (sample, offer)
+    }
+
+    /// The first failures that a revocation passes over.
+    fn excused_failures(&self, facts: &HealthFacts) -> Vec<String> {
+        let failing = facts.resources.iter().filter(|it| it.role == VerificationRole::Ignored && it.is_failing());
+        let failing: Vec<_> = failing.map(|it| format!("{} is failing", it.name)).collect();
+        Unverified::from_iter(self.excused_check.iter().chain(&failing)).names
     }
 
     fn has_changed(&self) -> bool {

@@ -28,6 +28,7 @@ use crate::deploy::records::{
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
 use crate::obeyed_site::ObeyedSite;
+use crate::prune::AccessEffects;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::history::entry::HistoryEntry;
 
@@ -271,7 +272,8 @@ impl SiteFollower {
         self.retry_within(if is_reported { delay } else { Some(WAIT_DELAY / 3) });
     }
 
-    pub(super) async fn plan(&self, manifest: &Signed<DeployManifest>) -> OfferReport {
+    /// Also returns what the version does to access.
+    pub(super) async fn plan(&self, manifest: &Signed<DeployManifest>) -> (OfferReport, AccessEffects) {
         let plan = async {
             let node = &self.control.deploys.mesh.node().ok_or("the host is not connected to the mesh")?;
             if let Some(why) = self.control.standstill() {
@@ -287,21 +289,24 @@ impl SiteFollower {
                 .map_err(|failure| failure.to_string())?;
             plan.obstacle(&manifest.removals).map_or(Ok(plan), Err)
         };
-        match Box::pin(plan).await {
-            Ok(plan) => OfferReport {
-                number: manifest.number,
-                stage: HostStage::Planned,
-                changes: plan.changes,
-                group: plan.group,
-                why: String::new(),
-                unverified: Unverified::default(),
-                notes: VerificationNotes {
-                    unloaded_sshd_config: plan.unloaded_sshd_config,
-                    ..VerificationNotes::default()
-                },
+        let plan = match Box::pin(plan).await {
+            Ok(plan) => plan,
+            Err(why) => return (OfferReport::waiting(manifest.number, &why), AccessEffects::default()),
+        };
+        let report = OfferReport {
+            number: manifest.number,
+            stage: HostStage::Planned,
+            changes: plan.changes,
+            group: plan.group,
+            why: String::new(),
+            unverified: Unverified::default(),
+            notes: VerificationNotes {
+                unloaded_sshd_config: plan.unloaded_sshd_config,
+                revokes: Unverified::from_iter(&plan.access.losses()).names,
+                ..VerificationNotes::default()
             },
-            Err(why) => OfferReport::waiting(manifest.number, &why),
-        }
+        };
+        (report, plan.access)
     }
 
     fn own_report(&self, node: &Node, site: ContentHash) -> HostReport {

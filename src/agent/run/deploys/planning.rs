@@ -19,6 +19,7 @@ use mgmt_resources::remnants::is_removal;
 use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
 use tokio::task::block_in_place;
 
+use crate::change::effects::unloaded_warnings;
 use crate::change::unloaded_files::unloaded_sshd_config;
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
@@ -29,7 +30,7 @@ use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::{KINDS, is_command};
 use crate::plan::entries::{PlanEntry, PlanMark};
 use crate::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
-use crate::prune::{self, AccessChanges, Occasion, Operator, PruneOptions, RemnantList};
+use crate::prune::{self, AccessReview, Occasion, Operator, PruneOptions, RemnantList};
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
@@ -290,20 +291,18 @@ impl AgentControlHandler {
             .or_else(|| self.paused_change(&changed, index))
             .or_else(|| self.lack_of_room(&changed, index));
         let irreversible =
-            first_names(changed.iter().filter(|id| !index.traits(id).is_reversible).map(ToString::to_string));
+            changed.iter().filter(|id| !index.traits(id).is_reversible && !plan.is_restorable(graph, id));
+        let irreversible = first_names(irreversible.map(ToString::to_string));
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
         let private = disclosure::private_paths(graph);
         let mut entries = block_in_place(|| plan.entries(graph, |id| reader.disclosure(index, id, &private)));
-        let old_failures: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
-        for entry in entries.iter_mut().filter(|entry| old_failures.contains(&entry.resource)) {
+        let old_names: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
+        for entry in entries.iter_mut().filter(|entry| old_names.contains(&entry.resource)) {
             entry.text.push_str(" (not caused by this version)");
         }
         entries.extend(shares.iter().map(|name| share_entry(name)));
-        let review = |(access, relations): (&AccessChanges, _)| {
-            block_in_place(|| access.review(&plan.changing(graph), graph, relations, &self.host)).warnings
-        };
-        let lockouts = planned.access.map(review).unwrap_or_default();
+        let review = block_in_place(|| self.review_version(planned, &plan, &old_failures));
         Ok(HostPlan {
             waits,
             is_quiet: snapshot.quiet_since.is_some() && !present.values().any(ResourceFacts::is_wrong),
@@ -315,10 +314,26 @@ impl AgentControlHandler {
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
             unverified: unverified.iter().collect(),
             has_forecast: true,
-            warnings: lockouts.into_iter().chain(plan.warnings).take(NAMES_MAX).collect(),
+            warnings: review.warnings.into_iter().chain(plan.remote_warnings(graph)).take(NAMES_MAX).collect(),
+            only_revokes: review.effects.revocations.is_some(),
+            gains_access: first_names(review.effects.gains()).into_iter().collect(),
+            access: review.effects,
             entries: Some(entries),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
         })
+    }
+
+    /// What a new version means for access, with the warnings about files that no service would load. Blocks.
+    fn review_version(&self, planned: &PlannedGraph<'_>, plan: &Plan, old_failures: &BTreeSet<Id>) -> AccessReview {
+        let Some((access, relations)) = planned.access else { return AccessReview::default() };
+        let changing = plan.changing(planned.graph);
+        let mut review = access.review(&changing, old_failures, planned.graph, relations, &self.host);
+        // The login test has a warning of its own about sshd.
+        let sshd_config = unloaded_sshd_config(&changing, planned.index);
+        let mut others = changing;
+        others.retain(|id| sshd_config != Some(printable(&id.to_string())));
+        review.warnings.extend(unloaded_warnings(&others, planned.index, &self.host));
+        review
     }
 
     /// What the running engine leaves to the planned graph. Also returns the resources that already fail and that a new

@@ -9,6 +9,7 @@ use mgmt_host::system::files::state::StateError;
 use crate::handover::installed_site::InstalledSite;
 use crate::handover::store::ApplyStore;
 use crate::prune::LedgerFile;
+use crate::restored_access::RestoredAccess;
 use crate::service::index::{HostIndex, RuleSet};
 use crate::service::limits::RetentionLimits;
 use crate::service::pauses::PauseFile;
@@ -34,6 +35,8 @@ pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
     LedgerFile::in_directory(directory).file().refuse_newer()?;
     InstalledSite::file(directory).refuse_newer()?;
     ApplyStore::new(directory).file().refuse_newer()?;
+    ApplyStore::for_ssh(directory).file().refuse_newer()?;
+    RestoredAccess::in_directory(directory).file().refuse_newer()?;
     DataRecords::in_directory(directory).refuse_newer()?;
     RemovalGuard::in_directory(directory).refuse_newer()
 }

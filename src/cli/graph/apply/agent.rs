@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_agent::handover::copy::SiteOrigin;
-use mgmt_agent::handover::version::VersionResult;
+use mgmt_agent::handover::version::{VerificationRecord, VersionResult};
 use mgmt_agent::handover::{ResultWait, SiteOffer};
 use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::prune::RemnantList;
@@ -29,7 +29,6 @@ use crate::cli::args::ApplyArgs;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 use copy_plan::CopyPlan;
 use follow::{AgentWork, Follower};
-use outcome::VerificationRecord;
 use request::{Handover, invalid_site, with_old_site};
 use session::HandoverSession;
 

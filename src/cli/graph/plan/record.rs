@@ -79,7 +79,7 @@ enum ConditionRecord {
 
 fn result_record(result: &PlannedResult) -> ResultRecord {
     let details = match (result, result.answer()) {
-        (PlannedResult::WouldChange { drift, change, summary, noop }, _) => Some(ResultDetails::WouldChange {
+        (PlannedResult::WouldChange { drift, change, summary, noop, .. }, _) => Some(ResultDetails::WouldChange {
             drift: drift.clone(),
             noop: *noop,
             diff: change.as_ref().map(|change| format_diff(change, usize::MAX)),

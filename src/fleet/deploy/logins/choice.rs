@@ -63,6 +63,8 @@ pub(in crate::deploy) struct LoginPlan {
     tested: Vec<String>,
     /// The hosts that would change before any test of their group, with the reasons.
     untested: BTreeMap<String, String>,
+    /// Those among them where a lockout would show only when sshd restarts.
+    at_risk: BTreeSet<String>,
 }
 
 impl LoginPlan {
@@ -141,6 +143,7 @@ impl LoginPlan {
             if let Some(resource) = &own.unloaded_sshd_config {
                 self.tested.retain(|host| host != name);
                 self.untested.insert(name.clone(), unloaded_config_text(resource));
+                self.at_risk.insert(name.clone());
             }
         }
     }
@@ -159,13 +162,11 @@ impl LoginPlan {
         let mut untested = BTreeMap::<_, Vec<_>>::new();
         self.untested.iter().for_each(|(host, why)| untested.entry(why).or_default().push(host));
         let tested = tested.into_iter().filter(|(hosts, _)| !hosts.is_empty());
-        tested
-            .map(|(hosts, then)| format!("SSH login will be tested on {}: {then}", some_of(hosts)))
-            .chain(
-                untested
-                    .into_iter()
-                    .map(|(why, hosts)| format!("SSH login will not be tested on {}: {why}", some_of(hosts))),
-            )
-            .collect()
+        let tested = tested.map(|(hosts, then)| format!("SSH login will be tested on {}: {then}", some_of(hosts)));
+        let untested = untested.into_iter().map(|(why, hosts)| {
+            let title = if hosts.iter().any(|host| self.at_risk.contains(*host)) { "warning: " } else { "" };
+            format!("{title}SSH login will not be tested on {}: {why}", some_of(hosts))
+        });
+        tested.chain(untested).collect()
     }
 }

@@ -68,7 +68,7 @@ pub fn is_in_headline(snapshot: &SiteSnapshot, name: &str) -> bool {
     is_named && offer.is_some_and(|offer| offer.stage == HostStage::RolledBack && rollout.why.ends_with(&offer.why))
 }
 
-/// Whether `mgmt deploy back` would change the host.
+/// Whether `mgmt deploy abort` would change the host.
 pub(super) fn is_ahead(host: &SiteHost, rollout: &Rollout) -> bool {
     let is_verifying = |offer: &OfferReport| matches!(offer.stage, HostStage::Applying | HostStage::Verifying);
     runs(host) > rollout.done || host.report.offer.iter().any(is_verifying)

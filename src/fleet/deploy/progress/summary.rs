@@ -104,16 +104,18 @@ pub(super) fn advice(snapshot: &SiteSnapshot, has_current_keys: bool) -> Vec<Str
         HostResult::Waiting | HostResult::RollingBack | HostResult::RolledBack => false,
     };
     let can_continue = has_current_keys && !has_lockout && hosts.values().any(can_succeed);
+    let has_passed = !hosts_with(snapshot, &[HostResult::Updated]).is_empty();
     let onward = match &*some_of(hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack])) {
-        _ if !can_continue => "Fix the error and deploy again.".to_owned(),
-        "" => "Deploy a new version, or resume with `mgmt deploy continue`.".to_owned(),
+        "" if can_continue => "Deploy a new version, or resume with `mgmt deploy continue`.".to_owned(),
+        // If the version failed on every host that tried it, continuing would only spread the mistake.
+        _ if !can_continue || !has_passed => "Fix the error and deploy again.".to_owned(),
         failed => format!(
-            "Fix the error and deploy again, or run `mgmt deploy continue` to skip {failed} and deploy version {} to \
-             the other hosts.",
+            "Fix the error and deploy again, or run `mgmt deploy continue` to finish deploying version {} without \
+             {failed}.",
             rollout.number
         ),
     };
     let ahead = some_of(hosts.iter().filter(|(_, host)| is_ahead(host, rollout)).map(|(name, _)| name));
-    let back = (!ahead.is_empty()).then(|| format!("To roll back {ahead}, run `mgmt deploy back`."));
+    let back = (!ahead.is_empty()).then(|| format!("To roll back {ahead}, run `mgmt deploy abort`."));
     [onward].into_iter().chain(back).collect()
 }

@@ -60,12 +60,12 @@ fn the_summary_counts_hosts_and_does_not_repeat_the_failure() {
 #[test]
 fn advice_lists_only_commands_that_change_something() {
     let advice = |stages: &[HostStage], keys| summary::advice(&site(RolloutState::Stopped, stages, WHY), keys);
-    let skip = "Fix the error and deploy again, or run `mgmt deploy continue` to skip b and deploy version 3 to the \
-        other hosts.";
-    assert_eq!(advice(&[Planned, RolledBack], true), [skip]);
-    assert_eq!(advice(&[Verified, RolledBack, Planned], true), [skip, "To roll back a, run `mgmt deploy back`."]);
+    let skip = "Fix the error and deploy again, or run `mgmt deploy continue` to finish deploying version 3 \
+        without b.";
+    assert_eq!(advice(&[Planned, RolledBack], true), ["Fix the error and deploy again."]);
+    assert_eq!(advice(&[Verified, RolledBack, Planned], true), [skip, "To roll back a, run `mgmt deploy abort`."]);
     assert_eq!(advice(&[RolledBack], true), ["Fix the error and deploy again."]);
-    assert_eq!(advice(&[Planned, RolledBack], false), ["Fix the error and deploy again."]);
+    assert_eq!(advice(&[Verified, RolledBack, Planned], false)[0], "Fix the error and deploy again.");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use mgmt_agent::action::HostAction;
+use mgmt_agent::handover::sent::SentApply;
 use mgmt_agent::plan::Plan;
 use mgmt_agent::prune::{PruneOptions, RemnantList};
 use mgmt_base::failure::Failure;
@@ -10,7 +11,7 @@ use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Graph;
 use mgmt_site::assemble::{AssembledGraph, PartSummary};
 
-use crate::ssh::protocol::{ApplySummary, FutureMember};
+use crate::ssh::protocol::{ApplySummary, FutureMember, PlanRisks};
 
 /// The arguments of `mgmt plan` or `mgmt apply`.
 pub struct GraphCommand<'a> {
@@ -41,6 +42,7 @@ pub struct LocalPlan {
     pub remnants: RemnantList,
     /// As `mgmt plan --json` prints it.
     pub record: serde_json::Value,
+    pub risks: PlanRisks,
 }
 
 /// The command line has them, since it parses their options. `operator` is for the history.
@@ -53,7 +55,8 @@ pub trait HostCommands {
         check: &mut dyn FnMut(&AssembledGraph) -> Result<(), Failure>,
     ) -> Result<LocalPlan, Failure>;
 
-    fn apply(&self, command: GraphCommand<'_>, operator: String) -> Result<ApplySummary, Failure>;
+    /// Also verifies `change`.
+    fn apply(&self, command: GraphCommand<'_>, operator: String, change: SentApply) -> Result<ApplySummary, Failure>;
 
     fn act(&self, host_dir: &HostDir, action: &HostAction, operator: &str) -> Result<serde_json::Value, Failure>;
 }

@@ -6,27 +6,31 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use mgmt_agent::handover::sent::{OperatorAnswer, SentApply, applied_site};
+use mgmt_agent::handover::version::VersionResult;
 use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_name;
 use mgmt_host::system::files::state::{Damage, StateFile};
-use mgmt_host::system::files::{create_private_directories, ignore_missing};
 use mgmt_host::system::tools::TOOL_PATH;
 use rustix::process::{Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::ssh::protocol::{ApplyJob, ApplySummary, JobState, out_of_order};
+use crate::ssh::protocol::{ApplyJob, JobResult, JobState, out_of_order};
 
 use super::commands::{GraphCommand, HostCommands};
 use super::lock::HostLock;
-use super::places::{PREFIX, WORK_DIRECTORY};
-use super::site::{StagedSite, applied_site, relative_to};
+use super::places::{WORK_DIRECTORY, host_dir_of};
+use super::recovery;
+use super::site::{StagedSite, relative_to};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// One request waits this long, so that the operator can pass on a ^C.
 const AWAIT_TIME: Duration = Duration::from_millis(300);
 const START_TIME_MAX: Duration = Duration::from_secs(30);
+/// SELinux lets systemd start `env`, but no program below /var.
+const LAUNCHER: &str = "/usr/bin/env";
 const RUN_FORMAT: u32 = 1;
 const ON_DAMAGE: Damage = Damage::Refuse("Apply again");
 
@@ -36,6 +40,21 @@ struct JobFile {
     hostname: String,
     graph: String,
     job: ApplyJob,
+}
+
+/// The file `change` of a run. It tells a worker on a new connection which change is that of the run.
+#[derive(Serialize, Deserialize)]
+struct RunChange {
+    hostname: String,
+    serial: u64,
+}
+
+fn change_file(directory: &Path) -> StateFile<RunChange> {
+    StateFile::new(directory.join("change"), RUN_FORMAT, ON_DAMAGE)
+}
+
+fn result_file(directory: &Path) -> StateFile<JobResult> {
+    StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE)
 }
 
 fn run_directory(run: &str) -> Result<PathBuf, Failure> {
@@ -71,8 +90,7 @@ fn spawn(directory: &Path) -> io::Result<()> {
         "--property=KillMode=process",
         // needrestart would restart the unit after the upgrade of a library that one of its commands uses.
         "--property=RefuseManualStop=yes",
-        // SELinux lets systemd start `env`, but no program below /var.
-        "/usr/bin/env",
+        LAUNCHER,
     ];
     command.args(unit.into_iter().filter(|_| has_systemd)).arg(std::env::current_exe()?);
     command.args(["ssh-worker", "--job"]).arg(directory).env_clear().env("PATH", TOOL_PATH).stdin(Stdio::null());
@@ -90,11 +108,11 @@ pub(super) fn await_end(run: &str, stops: usize) -> Result<JobState, Failure> {
     for () in attempts(AWAIT_TIME, POLL_INTERVAL) {
         // In this order: a run writes its result before it releases the lock.
         process = HostLock::process_of(run)?;
-        let result = StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE).load()?;
+        let result = result_file(&directory).load()?;
         // A file for each signal, so that a request which is repeated over a new connection sends none twice.
         let is_new = |number: &usize| File::create_new(directory.join(format!("stop-{number}"))).is_ok();
         match (process, result) {
-            (None, Some(result)) => return Ok(JobState::Ended(result)),
+            (None, Some(result)) => return Ok(JobState::Ended(Box::new(result))),
             // It may have ended just now.
             (Some(process), None) if (0..stops).any(|number| is_new(&number)) => {
                 kill_process(process, Signal::TERM).ok();
@@ -102,7 +120,30 @@ pub(super) fn await_end(run: &str, stops: usize) -> Result<JobState, Failure> {
             _ => {}
         }
     }
-    Ok(if process.is_some() { JobState::Running } else { JobState::Absent })
+    let Some(RunChange { hostname, serial }) = change_file(&directory).load()? else {
+        return Ok(if process.is_some() { JobState::Running(None) } else { JobState::Absent });
+    };
+    let host_dir = host_dir_of(&hostname);
+    let progress = SentApply::load(&host_dir)?.progress(serial);
+    if process.is_some() {
+        return Ok(JobState::Running(progress));
+    }
+    // The run was killed, or the host rebooted.
+    match progress.map(|_| recovery::recover(&host_dir)) {
+        Some(Err(failure)) if failure.exit == Exit::TryAgain => return Ok(JobState::Running(None)),
+        Some(Err(failure)) => return Err(failure),
+        Some(Ok(_)) | None => {}
+    }
+    let outcome = SentApply::load(&host_dir)?.outcome(serial);
+    Ok(match outcome.filter(|outcome| outcome.result == VersionResult::RolledBack) {
+        Some(outcome) => JobState::Ended(Box::new(JobResult { run: Err(String::new()), outcome: Some(outcome) })),
+        None => JobState::Absent,
+    })
+}
+
+pub(super) fn pass_answer(run: &str, answer: OperatorAnswer) -> Result<(), Failure> {
+    let RunChange { hostname, serial } = change_file(&run_directory(run)?).load()?.ok_or_else(out_of_order)?;
+    SentApply::load(&host_dir_of(&hostname))?.answer(serial, answer)
 }
 
 /// The process of a run.
@@ -112,27 +153,29 @@ pub(super) fn run(directory: &Path, commands: &dyn HostCommands) -> Result<Exit,
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let lock = HostLock::for_run(name.trim_start_matches("run-"));
     let result = lock.as_ref().map_err(Clone::clone).and_then(|_| apply_site(directory, commands));
-    StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE)
-        .save(&result.map_err(|failure| failure.to_string()))?;
+    let result = result.unwrap_or_else(|failure| JobResult { run: Err(failure.to_string()), outcome: None });
+    result_file(directory).save(&result)?;
     Ok(Exit::Done)
 }
 
-fn apply_site(directory: &Path, commands: &dyn HostCommands) -> Result<ApplySummary, Failure> {
-    let file: JobFile =
-        StateFile::new(directory.join("job"), RUN_FORMAT, ON_DAMAGE).load()?.ok_or_else(out_of_order)?;
-    let host_dir = HostDir { hostname: file.hostname, prefix: PREFIX.into() };
-    let (site, replaced) = (applied_site(&host_dir), directory.join("replaced"));
-    let install = || {
-        fs::remove_file(directory.join("job"))?;
-        host_name::remember(&host_dir.prefix, &host_dir.hostname)?;
-        create_private_directories(&host_dir.path().join("ssh"))?;
-        ignore_missing(fs::rename(&site, &replaced))?;
-        fs::rename(directory.join("site"), &site)?;
-        ignore_missing(fs::remove_dir_all(&replaced))
-    };
-    install().map_err(|error| Failure::path("replace", &site, &error))?;
-    let ApplyJob { options, operator, sender } = file.job;
+fn apply_site(directory: &Path, commands: &dyn HostCommands) -> Result<JobResult, Failure> {
+    let job_file = StateFile::new(directory.join("job"), RUN_FORMAT, ON_DAMAGE);
+    let JobFile { hostname, graph, job } = job_file.load()?.ok_or_else(out_of_order)?;
+    job_file.remove()?;
+    let host_dir = host_dir_of(&hostname);
+    host_name::remember(&host_dir.prefix, &hostname)
+        .map_err(|error| Failure::path("write", &host_dir.prefix, &error))?;
+    let program = std::env::current_exe().map_err(|error| Failure::new(Exit::Unavailable, error))?;
+    let rescue_command = [LAUNCHER, &program.to_string_lossy(), "ssh-worker", "--rescue", &hostname];
+    let ApplyJob { options, sender, terms } = job;
+    let operator = terms.operator.clone();
+    let change = SentApply::load(&host_dir)?;
+    change_file(directory).save(&RunChange { hostname: hostname.clone(), serial: change.serial() + 1 })?;
+    change.begin(&directory.join("site"), graph.as_ref(), terms, &rescue_command)?;
+    let site = applied_site(&host_dir);
     let command =
-        GraphCommand { host_dir: &host_dir, graph: &site.join(&file.graph), options: &options, prune: sender.into() };
-    relative_to(&site, &commands.apply(command, operator)?)
+        GraphCommand { host_dir: &host_dir, graph: &site.join(graph), options: &options, prune: sender.into() };
+    let run = commands.apply(command, operator, change.clone());
+    let outcome = change.finish(run.as_ref().map(|summary| &summary.resources))?;
+    relative_to(&site, &JobResult { run: run.map_err(|failure| failure.to_string()), outcome })
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Clock;
 use mgmt_host::system::files::{ignore_missing, paths_in};
 
@@ -12,6 +13,10 @@ pub(super) const PREFIX: &str = "/var/lib/mgmt";
 pub(super) const WORK_DIRECTORY: &str = "/var/lib/mgmt/.ssh";
 /// Results, and what a killed worker or upload has left, are removed after this time.
 const KEPT_TIME: Duration = Duration::from_secs(86_400);
+
+pub(super) fn host_dir_of(name: &str) -> HostDir {
+    HostDir { hostname: name.to_owned(), prefix: PREFIX.into() }
+}
 
 fn age(path: &Path) -> Duration {
     let modified = path.metadata().and_then(|file| file.modified()).ok();

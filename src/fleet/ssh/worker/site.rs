@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
+use mgmt_agent::handover::sent::{SentApply, applied_site};
 use mgmt_agent::plan::entries::Disclosure;
 use mgmt_agent::prune::PruneOptions;
 use mgmt_base::control::mesh::JsonBytes;
@@ -35,10 +36,6 @@ pub(super) struct StagedSite {
     pub(super) directory: tempfile::TempDir,
     /// The path of the graph in the site.
     pub(super) graph: String,
-}
-
-pub(super) fn applied_site(host_dir: &HostDir) -> PathBuf {
-    host_dir.path().join("ssh/site")
 }
 
 /// Makes the paths of a copy relative, so that they are those of the operator's folder, and equal on all hosts.
@@ -90,6 +87,7 @@ impl StagedSite {
             Ok(planned) => {
                 let mut plan = describe(planned, &host_dir.hostname, warnings);
                 plan.summary.patterns = patterns;
+                plan.summary.warnings.extend(SentApply::load(host_dir)?.warnings());
                 relative_to(&site, &plan)
             }
             Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.to_string())?)),
@@ -198,12 +196,13 @@ fn describe(planned: LocalPlan, hostname: &str, warnings: Vec<String>) -> SitePl
         pending,
         summary: HostPlan {
             entries,
-            warnings: planned.plan.warnings,
+            warnings: planned.plan.remote_warnings(&planned.graph),
             ..HostPlan::of_lines(lines, hostname, LINES_MAX)
         },
         warnings,
         remnants: planned.remnants,
         part: planned.part,
         record: planned.record,
+        risks: planned.risks,
     }
 }

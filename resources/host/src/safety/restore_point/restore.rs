@@ -29,6 +29,8 @@ pub struct RestoreOutcome {
     pub problems: Vec<Fault>,
     /// The paths at which the work of other programs was in the way. [`RestoreLeftovers`](super::RestoreLeftovers) has it.
     pub kept: BTreeSet<PathBuf>,
+    /// The new directories that stay, because other programs have put files there. It omits their parents.
+    pub occupied: BTreeSet<PathBuf>,
     /// The paths that have their earlier state again.
     pub restored: BTreeSet<PathBuf>,
     /// `None` if the list cannot be read.
@@ -67,6 +69,7 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     for unit in units().rev() {
         results.push(withdraw_unit(unit).await);
     }
+    let mut occupied = BTreeSet::<PathBuf>::new();
     let restorer = PathRestorer::new(directory, &entries);
     let mut restorer = match restorer.and_then(|restorer| restorer.keep_overwritten().map(|()| restorer)) {
         Ok(restorer) => restorer,
@@ -94,10 +97,16 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
                     Ok(ended) => ended,
                     Err(fault) => return RestoreOutcome { problems: vec![fault], ..RestoreOutcome::default() },
                 };
+                if is_occupied(entry, &result) {
+                    if !occupied.iter().any(|member| member.starts_with(&path)) {
+                        occupied.insert(path);
+                    }
+                    continue;
+                }
                 result.map_err(|error| Fault::path("restore", &path, error))
             }
         };
-        // A new directory with the members of other programs stays for good.
+        // A new directory that cannot be removed, such as a mount point, stays for good.
         let has_retry = matches!(entry, EarlierState::Copy(..) | EarlierState::Attributes(..))
             || (matches!(entry, EarlierState::Absent(_)) && !path.is_dir());
         failed.extend((result.is_err() && has_retry).then_some(number));
@@ -121,7 +130,12 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
         results.push(verb.map(drop).map_err(|error| Fault::path("read", directory, error)));
     }
     let problems = results.into_iter().filter_map(Result::err).collect();
-    RestoreOutcome { problems, kept: restorer.kept.take(), restored, entries: Some(entries), failed }
+    RestoreOutcome { problems, kept: restorer.kept.take(), occupied, restored, entries: Some(entries), failed }
+}
+
+fn is_occupied(entry: &EarlierState, result: &io::Result<Vec<String>>) -> bool {
+    matches!(entry, EarlierState::Absent(_))
+        && result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty)
 }
 
 /// Makes systemd read the restored files. It also has a unit for each line of `/etc/fstab`.

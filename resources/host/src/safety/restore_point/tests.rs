@@ -96,7 +96,8 @@ async fn paused_paths_and_the_data_of_other_programs_stay() {
     point.keep_paths([&paused, &directory].map(|path| (path.clone(), PathChange::Entry))).unwrap();
     fs::create_dir(&directory).unwrap();
     [&paused, &directory.join("upload")].into_iter().for_each(|path| fs::write(path, "data").unwrap());
-    assert_eq!(restore(&kept, std::slice::from_ref(&paused)).await.problems.len(), 2);
+    let outcome = restore(&kept, std::slice::from_ref(&paused)).await;
+    assert_eq!((outcome.problems.len(), outcome.occupied), (1, [directory.clone()].into()));
     assert!(paused.exists() && directory.join("upload").exists());
 }
 

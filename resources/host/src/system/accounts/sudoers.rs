@@ -32,6 +32,8 @@ pub struct SudoPolicy {
     rules: Vec<Rule>,
     /// The users of each rule that may allow all commands, but is not understood.
     unclear_rules: Vec<Vec<String>>,
+    /// The users of each rule that allows any command.
+    granted_users: Vec<Vec<String>>,
     asks_no_password: bool,
     asks_other_password: bool,
 }
@@ -155,6 +157,9 @@ impl SudoPolicy {
         } else if let Some((subjects, list)) = line.split_once('=').filter(|_| is_user_rule(line)) {
             let Some((users, hosts)) = subjects.trim().rsplit_once(char::is_whitespace) else { return };
             let is_alias = |command: Command<'_>| command.text != "ALL" && command.text.starts_with(char::is_uppercase);
+            if commands(list).any(|command| !command.text.starts_with('!')) {
+                self.granted_users.push(items(users).map(str::to_owned).collect());
+            }
             // Netgroups, numeric ids and the groups of a directory service may stand for anyone.
             if users.contains(['+', '#', ':']) {
                 self.unclear_rules.push(vec!["ALL".to_owned()]);
@@ -198,6 +203,11 @@ impl SudoPolicy {
         let applies = |users: &Vec<String>| self.includes(users, (user, groups), &mut BTreeSet::new());
         self.unclear_rules.iter().any(applies)
             || (self.asks_other_password && self.rules.iter().any(|rule| applies(&rule.users)))
+    }
+
+    /// Whether a rule allows this account at least one command.
+    pub fn has_rule_for(&self, user: &str, groups: &BTreeSet<String>) -> bool {
+        self.granted_users.iter().any(|users| self.includes(users, (user, groups), &mut BTreeSet::new()))
     }
 
     pub fn full_sudo(&self, user: &str, groups: &BTreeSet<String>) -> Option<FullSudo> {

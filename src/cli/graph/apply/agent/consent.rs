@@ -4,6 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 
 use mgmt_agent::handover::CopyDestination;
 use mgmt_agent::handover::terms::{ApplyTerms, DEFAULT_SOAK, LoginTerms, OnFailure};
+use mgmt_agent::restored_access::ONLY_REVOKES_NOTE;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::some_of;
@@ -12,7 +13,7 @@ use mgmt_host::system::process::tree::SshSession;
 use super::copy_plan::CopyPlan;
 use super::outcome::origin_text;
 use super::request::Handover;
-use crate::cli::operate::dialog::{asks, confirm, declined, read_answer};
+use crate::cli::operate::dialog::{asks, confirm, confirm_lockout};
 use crate::cli::print::{Colour, ResultStyle};
 
 /// Fails if an option needs an agent that verifies, and this one does not.
@@ -40,7 +41,7 @@ pub(super) fn agree_on_terms(
     let can_ask = asks(handover.yes);
     let needs_consent = plan.has_changes || !plan.corrected.is_empty() || !plan.site.warnings.is_empty();
     let is_prompted = can_ask && (needs_consent || handover.restores.is_some());
-    let rolls_back = options.rollback || (is_prompted && !options.no_rollback && destination.history.is_some());
+    let rolls_back = options.rolls_back(is_prompted && destination.history.is_some());
     let terms = ApplyTerms {
         source: plan.site.source.clone(),
         on_failure: match (rolls_back, can_ask) {
@@ -53,6 +54,7 @@ pub(super) fn agree_on_terms(
         only_changes_files: plan.effects.only_changes_files && !plan.access.needs_login_test,
         login: login_terms(handover, plan, rolls_back),
         irreversible: plan.effects.irreversible.clone(),
+        access: plan.access.effects.clone(),
         corrected: plan.corrected.clone(),
         ends_pauses: is_prompted,
     };
@@ -100,6 +102,9 @@ fn notes(terms: &ApplyTerms, style: ResultStyle) -> String {
     if terms.can_roll_back() && !terms.irreversible.is_empty() {
         notes.push(format!("a rollback cannot undo {}", some_of(terms.irreversible.iter().map(|id| &id.0))));
     }
+    if terms.can_roll_back() && terms.only_revokes() {
+        notes.push(ONLY_REVOKES_NOTE.to_owned());
+    }
     if terms.login == LoginTerms::Test {
         notes.push(
             "this change affects access, so it is kept only after you log in over a new SSH connection".to_owned(),
@@ -122,10 +127,4 @@ fn question(handover: &Handover<'_>, rolls_back: bool) -> String {
         None if rolls_back => "Apply these changes, and roll back if verification fails?".to_owned(),
         None => "Apply these changes?".to_owned(),
     }
-}
-
-fn confirm_lockout(hostname: &str) -> Result<(), Failure> {
-    let prompt =
-        format!("The lockout above will not be rolled back. To apply anyway, type the host name ({hostname}):");
-    if read_answer(&prompt)? == hostname { Ok(()) } else { Err(declined()) }
 }

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use mgmt_agent::change::effects::PlannedEffects;
 use mgmt_agent::handover::CopyDestination;
 use mgmt_agent::plan::{PlanAnswer, PlannedResult};
 use mgmt_agent::prune::{AccessReview, Occasion, PruneOptions, RemnantList};
+use mgmt_agent::restored_access::rollback_warning;
 use mgmt_agent::service::index::StoredId;
 use mgmt_base::failure::{Failure, print_message};
 use mgmt_base::host_dir::HostDirArgs;
@@ -19,7 +21,7 @@ use mgmt_site::assemble::AssembledGraph;
 use super::request::{Handover, invalid_site};
 use super::site_review::{SiteReview, review_site};
 use crate::cli::args::{GraphSourceArgs, PlanArgs, SiteReplacement};
-use crate::cli::graph::plan::{self, PlannedEffects};
+use crate::cli::graph::plan;
 use crate::cli::operate::dialog::asks;
 use crate::cli::print::ResultStyle;
 
@@ -92,6 +94,9 @@ impl CopyPlan {
         }
         let review = review_site(handover, destination);
         plan.plan.warnings.extend(review.warnings.iter().cloned());
+        if handover.restores.is_some() {
+            plan.plan.warnings.extend(rollback_warning(&plan.access.effects.gains()));
+        }
         let mut text = Vec::new();
         let summary = plan::print(&mut text, &plan, &args, style).map_err(|error| Failure::output(&error))?;
         let text = String::from_utf8_lossy(&text).replace(&copy, &site);

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::time::Duration;
 
-use mgmt_agent::change::machine::FailureDecision;
 use mgmt_agent::handover::HandoverReply;
 use mgmt_agent::handover::open_apply::{ApplyProgress, time_left_text};
 use mgmt_agent::handover::terms::ApplyTerms;
@@ -22,7 +20,7 @@ use tokio::time::Instant;
 use super::outcome::{failure_line, print_kept_site};
 use super::request::with_old_site;
 use super::session::HandoverSession;
-use crate::cli::operate::dialog::read_answer_within;
+use crate::cli::operate::dialog::ask_to_roll_back;
 use crate::cli::print::ResultStyle;
 
 /// What the agent has done with a site.
@@ -129,8 +127,10 @@ impl Follower {
             ApplyProgress::AwaitsDecision { reason, left } => {
                 print_message(failure_line(&self.at_source(reason), self.style));
                 *is_reason_shown = true;
-                // Without an answer, the agent rolls back by itself.
-                if let Some(Err(failure)) = ask_to_roll_back(*left).map(|decision| session.decide(decision)) {
+                // Without an answer, the agent rolls back automatically.
+                if let Some(Err(failure)) =
+                    ask_to_roll_back("Roll back?", *left).map(|decision| session.decide(decision))
+                {
                     tracing::warn!("{failure}");
                 }
             }
@@ -140,19 +140,6 @@ impl Follower {
                 }
                 self.print("rolling back\n");
             }
-        }
-    }
-}
-
-fn ask_to_roll_back(time: Duration) -> Option<FailureDecision> {
-    let deadline = Instant::now() + time;
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let prompt = format!("Roll back? [Y/n] (rolling back in {})", time_left_text(left));
-        match &*read_answer_within(&prompt, left)?.to_lowercase() {
-            "" | "y" | "yes" => return Some(FailureDecision::RollBack),
-            "n" | "no" => return Some(FailureDecision::Keep),
-            _ => {}
         }
     }
 }

@@ -7,37 +7,8 @@ use mgmt_base::control::status::SiteStatus;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::print_message;
 use mgmt_base::plural::some_of;
-use serde::Serialize;
 
 use crate::cli::print::{Colour, ResultStyle};
-
-/// The key `verification` of `--json`.
-#[derive(Serialize)]
-pub(in crate::cli) struct VerificationRecord<'a> {
-    version: u64,
-    result: VersionResult,
-    reason: Option<&'a str>,
-    active_version: Option<u64>,
-    login: LoginOutcome,
-    unverified: &'a [String],
-    not_undone: &'a [String],
-    remarks: &'a [String],
-}
-
-impl<'a> VerificationRecord<'a> {
-    pub(in crate::cli) fn new(outcome: &'a ApplyOutcome) -> Self {
-        Self {
-            version: outcome.version,
-            result: outcome.result,
-            reason: outcome.reason.as_deref(),
-            active_version: outcome.active_version,
-            login: outcome.login,
-            unverified: &outcome.unverified,
-            not_undone: &outcome.not_undone,
-            remarks: &outcome.remarks,
-        }
-    }
-}
 
 /// Such as `commit 4f2a9c81d07e from /srv/site, by ops`. Not escaped.
 pub(in crate::cli) fn origin_text(site: &SiteStatus) -> String {

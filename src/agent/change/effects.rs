@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use mgmt_agent::change::unloaded_files::{UnloadedFile, unloaded_files};
-use mgmt_agent::service::index::{HostIndex, StoredId};
 use mgmt_engine::{Graph, Id};
 use mgmt_host::HostServices;
 use mgmt_resources::kind::ResourceRelations;
+use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Default)]
-pub(in crate::cli) struct PlannedEffects {
+use super::unloaded_files::{UnloadedFile, unloaded_files};
+use crate::service::index::{HostIndex, StoredId};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct PlannedEffects {
     /// The changes that a rollback would not undo.
-    pub(in crate::cli) irreversible: BTreeSet<StoredId>,
+    pub irreversible: BTreeSet<StoredId>,
     /// Whether the plan only writes files, and none that the agent needs in order to start.
-    pub(in crate::cli) only_changes_files: bool,
+    pub only_changes_files: bool,
 }
 
 fn concerns_agent(path: &Path) -> bool {
@@ -22,7 +24,7 @@ fn concerns_agent(path: &Path) -> bool {
 }
 
 impl PlannedEffects {
-    pub(super) fn of(changing: &[&Id], graph: &Graph, relations: &[ResourceRelations]) -> Self {
+    pub fn of(changing: &[&Id], graph: &Graph, relations: &[ResourceRelations]) -> Self {
         let mut effects = Self { irreversible: BTreeSet::new(), only_changes_files: true };
         for id in changing {
             let Some(relations) = graph.number(id).and_then(|number| relations.get(number)) else { continue };
@@ -37,7 +39,7 @@ impl PlannedEffects {
 }
 
 /// A mistake in a file that nothing loads would pass verification, and strike at the next restart.
-pub(super) fn unloaded_warnings(changing: &[&Id], index: &HostIndex, host: &HostServices) -> Vec<String> {
+pub fn unloaded_warnings(changing: &[&Id], index: &HostIndex, host: &HostServices) -> Vec<String> {
     let warning = |UnloadedFile { file, reader, .. }| {
         format!(
             "{file} does not notify {reader}, so its change takes effect only at the next restart, unverified. Add `notify` before you apply it"

@@ -1,0 +1,158 @@
+//! `mgmt apply --ssh` verifies a change, and the host rolls it back without the operator.
+
+use mgmt_agent::handover::open_apply::LOGIN_TIME;
+use mgmt_testkit::wait::wait_until_within;
+
+use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::site_hosts::SITE_NEEDS;
+use crate::tools::slots::MEDIUM;
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+
+use super::{SSH_NEEDS, SshHosts};
+
+const APPLY: &str = "mgmt apply /srv/site --ssh a";
+const ACCESS: &str =
+    "echo $(id -nG bela) expires=$(getent shadow bela | cut -d: -f8) keys=$(wc -l <~bela/.ssh/authorized_keys)";
+const COUNT_TIMERS: &str = "ls /etc/systemd/system | grep -c rescue";
+
+/// A site whose service sleeps this long, and then fails.
+fn write_service(hosts: &SshHosts, seconds: &str) {
+    hosts.write_site(&format!(
+        r#"resources:
+  svc: [{{name: app, state: running}}]
+  exec: [{{name: migrate, cmd: touch /run/migrated, refreshonly: true, after: ['svc[app]']}}]
+  file:
+  - path: /etc/systemd/system/app.service
+    content: "[Service]\nExecStart=/bin/sh -c 'sleep {seconds}; exit 1'\n"
+    notify: ['svc[app]', 'exec[migrate]']
+"#
+    ));
+}
+
+fn assert_first_version(hosts: &SshHosts) {
+    hosts["a"].wait_for("systemctl is-active app && pgrep -af '^sleep'", "sleep infinity");
+    hosts["a"].wait_for(COUNT_TIMERS, "0\n");
+    write_service(hosts, "infinity");
+    hosts.expect("mgmt plan /srv/site --ssh a --detailed-exitcode", 0, &["no changes"]);
+}
+
+/// Applies the site at a terminal, and gives each answer once its question is on the screen.
+fn answer(hosts: &SshHosts, answers: &[(&str, &str)], texts: &[&str]) {
+    let typing = answers
+        .iter()
+        .map(|(text, line)| format!("until grep -qs -e '{text}' -e code screen; do sleep 0.1; done; echo {line};"));
+    let typing: String = typing.collect();
+    let line =
+        format!("rm -f screen; {{ {typing} }} | script -qec '{APPLY}; echo code $?' /dev/null >screen; cat screen");
+    hosts.expect(&line, 0, texts);
+}
+
+#[test]
+fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a"], &[]);
+    let a = &hosts["a"];
+    write_service(&hosts, "infinity");
+    hosts.expect(&format!("{APPLY} --rollback --json"), 0, &[r#""result":"verified""#, r#""login":"tested""#]);
+    a.sh("systemctl add-wants multi-user.target app");
+
+    write_service(&hosts, "3");
+    hosts.expect(&format!("{APPLY} --rollback"), 1, &["svc[app]", "Not undone: exec[migrate]", "rolled back on a"]);
+    assert_first_version(&hosts);
+
+    // A command that the failed change had notified, but not run, does not run later.
+    a.sh("rm /run/migrated");
+    write_service(&hosts, "0");
+    answer(&hosts, &[("y/N", "y"), ("Y/n", "y")], &["Roll back a?", "rolled back on a", "code 1"]);
+    assert_first_version(&hosts);
+    a.sh("test ! -e /run/migrated");
+
+    let start_long_soak = || {
+        write_service(&hosts, "9999");
+        hosts.start("apply", &format!("{APPLY} --rollback --soak 1000s"));
+        a.wait_for("pgrep -af '^sleep'", "sleep 9999");
+    };
+    start_long_soak();
+    hosts.expect(APPLY, 75, &["busy: a"]);
+    a.sh("systemctl kill -s KILL mgmt-apply");
+    hosts.finish("apply", 1, &["the apply was killed", "rolled back on a"]);
+    assert_first_version(&hosts);
+
+    start_long_soak();
+    hosts.expect("kill -INT $(cat apply.pid)", 0, &[]);
+    hosts.finish("apply", 1, &["the apply was interrupted", "rolled back on a"]);
+    assert_first_version(&hosts);
+
+    start_long_soak();
+    hosts.expect("kill -KILL $(cat apply.pid); pkill -x ssh", 0, &[]);
+    a.reset();
+    a.wait_for("journalctl -u mgmt-apply-rescue", "rolled back: the host rebooted");
+    assert_first_version(&hosts);
+
+    write_service(&hosts, "3");
+    answer(&hosts, &[("y/N", "y"), ("Y/n", "n")], &["1 failed", "code 1"]);
+    a.sh("grep -q 'sleep 3' /etc/systemd/system/app.service");
+    write_service(&hosts, "infinity");
+    hosts.expect(APPLY, 0, &["1 changed"]);
+    write_service(&hosts, "3");
+    hosts.expect(APPLY, 1, &["stopped during verification"]);
+    a.sh("grep -q 'sleep 3' /etc/systemd/system/app.service");
+}
+
+#[test]
+fn a_command_that_cuts_the_connection_is_undone_on_any_host() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b"], &[]);
+    let rules = "add table inet t; add chain inet t c { type filter hook input priority 0; tcp dport 22 drop; }";
+    hosts.write_site(&format!(
+        r#"deploy: {{undo: [nft flush ruleset]}}
+resources:
+  file: [{{path: /etc/motd, content: new}}]
+  exec: [{{name: firewall, shell: /bin/sh, cmd: "test $(hostname) = a || nft '{rules}'", after: ['file[/etc/motd]']}}]
+"#
+    ));
+    hosts.start("apply", "mgmt apply /srv/site --ssh a,b --rollback");
+    hosts.wait_for("cat apply.log", "b: connection lost; reconnecting. If that fails, the host rolls back");
+    wait_until_within(2 * LOGIN_TIME, "b rolls back", || hosts["b"].read("/etc/motd").as_deref() != Some("new"));
+    hosts.finish("apply", 1, &["the SSH connection was lost", "1 changed, 1 failed; rolled back on b"]);
+    assert_eq!(hosts["a"].read("/etc/motd").unwrap(), "new");
+}
+
+#[test]
+fn a_revocation_stays_unless_other_changes_fail() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a"], &[]);
+    let key = hosts.expect("ssh-keygen -qt ed25519 -N '' -f bela; cat bela.pub", 0, &[]);
+    let bela = format!("  user: [{{name: bela, groups: [adm], authorized_keys: ['{}']}}]\n", key.trim());
+    let write = |motd: &str, users: &str| {
+        let check = "deploy: {checks: [{cmd: test ! -e /run/down, before: false}]}";
+        hosts.write_site(&format!(
+            "prune: shop\n{check}\nresources:\n  file: [{{path: /etc/motd, content: {motd}}}]\n{users}"
+        ));
+    };
+    let apply = format!("{APPLY} --rollback --soak 0");
+    write("one", &bela);
+    hosts.expect(&apply, 0, &[]);
+    hosts["a"].sh("touch /run/down");
+
+    write("two", "");
+    hosts.expect(&apply, 1, &["rolled back on a", "revoked access is back: bela (login, SSH key, group adm)"]);
+    hosts.expect("ssh -i bela -o IdentitiesOnly=yes bela@a id -nG", 0, &["bela adm"]);
+
+    write("one", "");
+    hosts.expect(&apply, 1, &["a rollback restored revoked access: bela", "only revokes access"]);
+    assert_eq!(hosts["a"].sh(ACCESS), "bela expires=2 keys=0\n");
+    assert!(!hosts.expect("mgmt plan /srv/site --ssh a", 0, &[]).contains("revoked"));
+
+    // The rollback of a new key restores the whole file, with a key that was removed by hand in the meantime.
+    hosts["a"].sh(&format!("useradd -m carl; mkdir ~carl/.ssh; echo '{}' >~carl/.ssh/authorized_keys", key.trim()));
+    let other = hosts.expect("ssh-keygen -qt ed25519 -N '' -f carl; cat carl.pub", 0, &[]);
+    hosts["a"].sh("chown -R carl: ~carl");
+    hosts.write_site(&format!(
+        "deploy: {{checks: [{{cmd: 'sed -i 1d ~carl/.ssh/authorized_keys; false', before: false}}]}}\n\
+         resources: {{user: [{{name: carl, authorized_keys: ['{}']}}]}}",
+        other.trim()
+    ));
+    let output = hosts.expect(&apply, 1, &["rolled back on a", "revoked access is back: carl ("]);
+    assert!(!output.contains("user[carl]."), "{output}");
+}

@@ -25,8 +25,8 @@ declare -A AREA_TESTS=(
   [build]='installation'
   [cli]='page tutorial'
   [agent]='agent_growth busy_host event_floods failing_commands origins page plans_of_examples reboots safeguards yield_to'
-  [kinds]='accounts debian_releases directory_accounts file_power_cuts full_disks git_clones killed_writes origins other_programs
-    script_kinds services services_together sshd unmounted_disks waits whole_server'
+  [kinds]='accounts debian_releases directory_accounts file_power_cuts full_disks git_clones in_effect killed_writes origins
+    other_programs script_kinds services services_together sshd unmounted_disks waits whole_server'
   [site]='plans_of_examples site_tools sites'
   [mesh]='batch_runs bootstrap endurance fleet hostile_peers leaving linearizability log_power_cuts master_disks masters
     mesh_addresses mesh_forming partitions quorum_loss reboots semaphores'

@@ -62,6 +62,8 @@ reasons! {
     ReportedOnlyError = "left-alone-error",
     /// The kind does not repair the difference, and expects something else to.
     ReportedOnlyWarning = "left-alone-warning",
+    /// The resource is as declared, but the last run of its scheduled job failed.
+    FailedJob = "failed-job",
     /// The resource or the agent is in dry-run mode.
     Noop = "noop",
     /// The agent's settings or pauses cannot be read. The scheduler treats this as a pause of everything.
@@ -123,7 +125,7 @@ impl Reason {
             Self::UpgradeHold | Self::Removals => Rule { state: VertexState::Held, ..NON_BLOCKING },
             Self::Window | Self::Period => Rule { state: VertexState::Clean, ..NON_BLOCKING },
             Self::ReportedOnlyError => Rule { state: VertexState::Failed, ..NON_BLOCKING },
-            Self::ReportedOnlyWarning => Rule { state: VertexState::WouldChange, ..NON_BLOCKING },
+            Self::ReportedOnlyWarning | Self::FailedJob => Rule { state: VertexState::WouldChange, ..NON_BLOCKING },
             Self::Noop => Rule { state: VertexState::WouldChange, keeps_refresh: false, ..NON_BLOCKING },
             Self::Unreadable | Self::Pause => Rule { state: VertexState::Paused, ..NON_BLOCKING },
             Self::Semaphore | Self::OpenWriter => Rule { state: VertexState::Busy, ..BLOCKING },
@@ -152,7 +154,7 @@ impl Reason {
 
     /// Whether the check found a difference that mgmt does not repair.
     pub const fn is_reported_only(self) -> bool {
-        matches!(self, Self::ReportedOnlyError | Self::ReportedOnlyWarning)
+        matches!(self, Self::ReportedOnlyError | Self::ReportedOnlyWarning | Self::FailedJob)
     }
 }
 
@@ -177,7 +179,7 @@ impl Deferral {
     /// Removes secrets from the message. See [`Meta::hides_faults`](crate::Meta::hides_faults).
     #[must_use]
     pub fn redacted(self, is_sensitive: bool, hides_faults: bool) -> Self {
-        let text = match hides_faults && self.reason.is_reported_only() {
+        let text = match hides_faults && self.reason.is_reported_only() && self.reason != Reason::FailedJob {
             true => "drift detected; the reason is hidden: sensitive resource".into(),
             false => blank_in_message(&self.text, is_sensitive).into(),
         };

@@ -115,6 +115,10 @@ pub struct ResourceTraits {
     /// Whether the resource ignores notifications that result, directly or not, from correcting drift. For example,
     /// reverting a manual edit must not cause a reboot.
     pub ignores_restorations: bool,
+    /// Whether only polling finds the resource's drift. It is checked again after an apply that may have disturbed it.
+    pub is_polled: bool,
+    /// Whether the repair does nothing but write files, which cannot disturb a [polled](Self::is_polled) resource.
+    pub only_writes_files: bool,
     /// Whether only later package installations need the resource. Its failure then does not postpone a reboot.
     pub only_supplies_packages: bool,
     /// Whether the resource installs a package. Meanwhile, resources that lack a file, unit or account wait instead of
@@ -145,6 +149,8 @@ impl ResourceTraits {
         planned_refresh: None,
         passes_refresh: false,
         ignores_restorations: false,
+        is_polled: false,
+        only_writes_files: false,
         only_supplies_packages: false,
         installs_package: false,
         uses_shipped_objects: false,
@@ -240,6 +246,11 @@ pub trait Drift: Display + Debug + Send + 'static {
         self.inner().is_some_and(Drift::is_restorable)
     }
 
+    /// For a plan: whether the repair ends with [`Applied::Noted`], and so notifies no resource.
+    fn is_only_noted(&self) -> bool {
+        self.inner().is_some_and(Drift::is_only_noted)
+    }
+
     /// What an operator should know before the repair. The check has logged it, but a plan for another host has no log.
     fn warnings(&self) -> &[String] {
         self.inner().map_or(&[], Drift::warnings)
@@ -301,10 +312,11 @@ pub trait Drift: Display + Debug + Send + 'static {
 pub enum FixedIn {
     V0_2 = 1,
     V0_3 = 2,
+    V0_4 = 3,
 }
 
 impl FixedIn {
-    pub const LATEST: Self = Self::V0_3;
+    pub const LATEST: Self = Self::V0_4;
 }
 
 /// Sorted hashes of the parts that a repair changes. An empty list stands for the whole resource.
@@ -341,6 +353,8 @@ pub struct Removals {
 pub enum RepairTarget {
     /// Only the parameters. If the resource was OK before, the repair restores that same state.
     Fixed,
+    /// Like `Fixed`, for the contents or attributes of a file. Only a program that read the file noticed the drift.
+    FixedFile,
     /// Also something that can change independently, such as a source file or a Git repository.
     Moving,
 }
@@ -523,6 +537,8 @@ pub enum Applied {
         /// Whether the repair made a pending refresh unnecessary, as starting a service does.
         refreshed: bool,
     },
+    /// Nothing changed that matters to other resources. The summary is reported, but no notify edge fires.
+    Noted(Cow<'static, str>),
     /// The rest of the repair must wait, for a reason that the check could not know.
     Deferred {
         deferral: Deferral,
@@ -551,6 +567,11 @@ pub struct ApplyContext {
     pub cause: Cause,
     /// See [`CheckContext::is_unfinished`].
     pub is_unfinished: bool,
+    /// The vertex's position in an order that follows the edges, and otherwise the graph file. Each new graph continues
+    /// the count.
+    pub rank: u64,
+    /// Set if only short-lived drift in files caused a refresh, and mgmt reverted it: the time since the drift began.
+    pub reverted_drift_age: Option<Duration>,
     /// Tells the action to end early.
     pub stop: StopSignal,
     /// Fencing token, if the vertex holds cluster semaphores: higher than that of every earlier holder on any host.
@@ -564,7 +585,16 @@ pub struct ApplyContext {
 impl ApplyContext {
     /// A context that is never stopped, for tests and one-off uses.
     pub fn for_cause(cause: Cause) -> Self {
-        Self { cause, is_unfinished: false, stop: StopSignal::never(), fence: None, lease: None, deadline: None }
+        Self {
+            cause,
+            is_unfinished: false,
+            rank: 0,
+            reverted_drift_age: None,
+            stop: StopSignal::never(),
+            fence: None,
+            lease: None,
+            deadline: None,
+        }
     }
 }
 

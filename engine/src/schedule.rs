@@ -18,7 +18,6 @@ mod cluster_semaphores;
 mod contradictions;
 pub mod convergence;
 mod creation_turns;
-mod echoes;
 mod failures;
 pub mod flapping;
 mod late_refreshes;
@@ -30,6 +29,7 @@ mod package_waits;
 mod pause;
 mod repair_chain;
 mod replace;
+mod side_effects;
 mod status;
 mod successors;
 pub mod vertex;
@@ -46,9 +46,10 @@ use crate::id::{Id, Kind};
 use crate::reason::{Deferral, Reason};
 use crate::report::{KindCounts, Report, ReportKind};
 use crate::resource::{Applied, Cause, Fault, VertexTicket};
+use crate::schedule::backoff::echoes::EchoDecision;
+use crate::schedule::convergence::SideEffects;
 use crate::schedule::convergence::{Activity, ActivityCounts, Convergence};
 use crate::schedule::creation_turns::CreationTurns;
-use crate::schedule::echoes::EchoDecision;
 use crate::schedule::local_semaphores::LocalSemaphores;
 use crate::schedule::package_progress::PackageProgress;
 use crate::schedule::repair_chain::RecentRepairs;
@@ -140,6 +141,10 @@ pub struct ScheduledAction {
     pub is_unfinished: bool,
     /// See [`CheckContext::has_failed`](crate::resource::CheckContext::has_failed).
     pub has_failed: bool,
+    /// See [`ApplyContext::rank`](crate::resource::ApplyContext::rank).
+    pub rank: u64,
+    /// See [`ApplyContext::reverted_drift_age`](crate::resource::ApplyContext::reverted_drift_age).
+    pub reverted_drift_age: Option<Duration>,
     /// For a check.
     pub usage: CheckUse,
     /// For a repair that may cause refreshes: the set that must be on disk before the repair starts.
@@ -225,12 +230,15 @@ pub struct Schedule {
     /// The slots whose checks were slowed because they wake themselves.
     echoing: BTreeSet<u32>,
     recent_repairs: RecentRepairs,
+    side_effects: SideEffects,
     activities: ActivityCounts,
     /// Number of actions that were pulled and have not ended.
     running: usize,
     /// The number of the last event: see [`vertex`].
     revision: u64,
     generation_count: u32,
+    /// The rank of the last vertex of the present graph.
+    last_rank: u64,
     draining: bool,
 }
 
@@ -266,10 +274,12 @@ impl Schedule {
             mutant: None,
             echoing: BTreeSet::new(),
             recent_repairs: RecentRepairs::default(),
+            side_effects: SideEffects::default(),
             activities: ActivityCounts::default(),
             running: 0,
             revision: 1,
             generation_count: 0,
+            last_rank: 0,
             draining: false,
         }
     }
@@ -369,6 +379,8 @@ impl Schedule {
             refresh_pending: false,
             is_unfinished,
             has_failed,
+            rank: vertex.rank,
+            reverted_drift_age: vertex.reverted_drift.map(|start| now.since(start)),
             usage: CheckUse { may_change, is_trusted: is_trusted && vertex.after_probe.is_none() },
             pending_refreshes: None,
             fence: vertex.semaphore_claim.as_ref().and_then(|claim| claim.fence),
@@ -380,6 +392,7 @@ impl Schedule {
                 action.arm_watch = !vertex.armed && vertex.meta.poll.is_none();
                 action.event_age = vertex.event_age(now);
                 action.refresh_pending = vertex.begin_check();
+                vertex.seen_side_effects = self.side_effects.count;
                 if vertex.traits.check_starts_processes {
                     vertex.echoes.get_or_insert_default().begin_check();
                 }
@@ -826,6 +839,7 @@ impl Schedule {
             self.ready.push_front(slot);
         }
         self.release_last_waiter(now);
+        self.recheck_polled(now);
         self.update_order(now);
         let mut convergence = self.convergence;
         let awaits_check =

@@ -20,4 +20,4 @@ pub mod svc;
 pub mod sysctl;
 pub mod user;
 
-pub use common::sshd_overrides::with_sshd_warning;
+pub use common::file_readers;

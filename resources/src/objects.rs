@@ -167,6 +167,9 @@ impl ManagedObject {
     pub const PRIMARY_GROUP: &str = "group";
     /// The setting of a key that can only run one command.
     pub(crate) const FORCED_COMMAND: &str = "command=";
+    /// The setting of a key that works only from some addresses.
+    pub(crate) const SOURCE_LIMIT: &str = "from=";
+    pub(crate) const EXPIRED_KEY: &str = "expiry-time=";
 
     pub fn new(name: impl Into<String>, evidence: Evidence, rule: PruneRule) -> Self {
         Self {
@@ -189,6 +192,11 @@ impl ManagedObject {
     /// An object that is reported, but never pruned.
     pub fn reported_only(name: impl Into<String>, evidence: Evidence, remedy: Remedy) -> Self {
         Self::new(name, evidence, PruneRule::Never(remedy))
+    }
+
+    /// Whether it is one entry in a list of a script kind, such as a role membership. Its resource may still be declared.
+    pub fn is_list_entry(&self) -> bool {
+        self.evidence == Evidence::CheckOnly && self.removal.as_ref().is_some_and(|removal| removal.ending.is_empty())
     }
 
     #[must_use]

@@ -54,6 +54,10 @@ pub struct ResourceRelations {
     pub mount_exemption: Option<Box<MountExemption>>,
     /// Whether a command has to accept each new version of its file.
     pub has_check: bool,
+    /// Whether it overwrites its file instead of replacing it.
+    pub writes_in_place: bool,
+    /// Why it is sensitive, by its own declaration. Filled in when the resource enters the graph.
+    pub secrecy: Secrecy,
     /// The lines that it edits in a file. Resources that edit the same file must not contradict each other.
     pub edits: Option<Arc<EditedLines>>,
     /// Something other than a path that only one resource may own, such as `the unit nginx.service`.
@@ -107,6 +111,16 @@ pub struct ResourceRelations {
     pub needs_mesh: bool,
     /// The map in which it keeps an entry that lives only while the host is healthy.
     pub health_map: Option<Box<str>>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum Secrecy {
+    #[default]
+    NotSensitive,
+    /// It uses a secret.
+    HasSecret,
+    /// It is declared with `sensitive: true`.
+    Explicit,
 }
 
 /// The properties of an account that decide whether it can log in, apart from its groups and keys.
@@ -218,13 +232,14 @@ impl ResourceRelations {
             purges, copies_from, manages_members, replaces_directory, shares_directory, decides_member_attributes,
             links_to, uses, home, only_members, provides, wants, teardown, package, unread_environment, ticks,
             needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies, tool_paths, login,
+            writes_in_place, secrecy,
         } = self;
         (has_unknown_objects, only_polled, owns, also_owns, also_writes).hash(state);
         (writes_into, tool_paths, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
         (keeps, purges, copies_from, keeps_edited_copies, manages_members, replaces_directory).hash(state);
         (shares_directory, decides_member_attributes, links_to, uses, home, login).hash(state);
         (only_members, provides, wants, teardown, unread_environment).hash(state);
-        (ticks, needs_refresh, acts_later, needs_mesh, health_map).hash(state);
+        (ticks, needs_refresh, acts_later, needs_mesh, health_map, writes_in_place, secrecy).hash(state);
         (owned_state.as_ref().map(|it| it.entry_type), writes.is_some(), edits.is_some()).hash(state);
         (edited_file.as_ref().map(|it| &it.path), package.as_ref().map(|it| (&it.name, it.paths.len()))).hash(state);
     }
@@ -381,6 +396,11 @@ pub trait FilePart: fmt::Debug + Send + Sync {
     /// Whether these changed lines may matter to it. The answer does not read the whole text.
     fn is_concerned_by(&self, _: &TextChange<'_>) -> bool {
         true
+    }
+
+    /// Whether its declaration says where in the file it belongs.
+    fn has_anchor(&self) -> bool {
+        false
     }
 
     /// Offers it the position of a block that is no longer declared. Returns whether it is that block under a new name.

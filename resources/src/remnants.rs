@@ -21,7 +21,7 @@ use mgmt_host::system::paths::{RealPaths, remote_mounts};
 
 use crate::kind::{BuildContext, BuiltResource, FilePart, KindInfo, ParamType, ParamValue, Params};
 use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
-use crate::kinds::{file, ini, line, script, svc, user};
+use crate::kinds::{file, file_readers, ini, line, script, svc, user};
 use crate::objects::{Declaration, Evidence, ManagedObject, Presence, PruneRule, line_digest};
 
 pub use removal::is_removal;
@@ -313,6 +313,7 @@ pub fn removal(
         }
     };
     let (looked_at, host) = (object.clone(), Arc::clone(context.host));
+    built = file_readers::with_reload(built, context.host);
     built.resource = removal::once(built.resource, object, text, Box::new(move || presence(&looked_at, &host)));
     Ok(built)
 }

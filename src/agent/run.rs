@@ -45,6 +45,8 @@ use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Engine, EngineSnapshot};
 use mgmt_engine::{Clock, Graph};
 use mgmt_host::HostServices;
+use mgmt_host::gates::rights;
+use mgmt_host::system::packages::needrestart::RestartException;
 use mgmt_mesh::control::api::{MeshControl, MeshStartRequest};
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::state::{Mesh, MeshExit};
@@ -167,6 +169,7 @@ pub fn run_and_verify(
 ) -> Result<RunOutcome, Failure> {
     state_files::refuse_newer(&settings.host_directory)?;
     let runtime = runtime()?;
+    let _exception = (!host.noop && rights::is_root()).then(|| runtime.block_on(RestartException::hold()));
     let pruner = Pruner::open(LedgerFile::in_directory(&settings.host_directory), host, settings.timer_divisor);
     let site_watch = SiteWatch::new(host);
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
@@ -641,6 +644,7 @@ impl Agent {
         for (reason, words) in [
             (Reason::Noop, "would change without noop"),
             (Reason::ReportedOnlyWarning, "reported only"),
+            (Reason::FailedJob, "with a failed job"),
             (Reason::Window, "waiting for a window"),
         ] {
             if let count @ 1.. = health.resources.iter().filter(|resource| resource.reason == Some(reason)).count() {

@@ -72,9 +72,16 @@ impl RunResult {
                 .map(|it| it.name.clone())
                 .collect()
         };
+        // An agent may be checking a held or reported resource again.
+        let lasting_state = |vertex: &VertexDetails| match (vertex.state, vertex.reason) {
+            (VertexState::Busy | VertexState::Waiting, Some(reason)) if ending == RunEnding::Finished => {
+                reason.rule().state
+            }
+            (state, _) => state,
+        };
         let resource = |vertex: &VertexDetails| ResourceResult {
             resource: vertex.id.to_string(),
-            standing: vertex.state.word().to_owned(),
+            standing: lasting_state(vertex).word().to_owned(),
             reason: vertex.reason.map(|reason| reason.word().to_owned()),
             fault: vertex.fault.clone(),
         };

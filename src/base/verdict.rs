@@ -67,6 +67,7 @@ pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
         Reason::Window => (Note, Note, Unverified),
         Reason::Period => (Ok, Ok, Unverified),
         Reason::ReportedOnlyWarning => (Note, Warning, Unverified),
+        Reason::FailedJob => (Note, Warning, Ok),
         Reason::Noop => (Ok, Warning, Ok),
         Reason::Pause => (Ok, Warning, Suspends),
         Reason::Mount | Reason::Contested => (Unmet, Warning, Waits),

@@ -143,7 +143,9 @@ fn check_first_calls(host: &SystemdHost) {
         host.sh("xargs </srv/calls")
     };
     assert_eq!(apply(&["a"]), "a\n");
-    host.sh(r#"find /srv/state -name 'ansible-*' -delete -o -name resources -exec sed -i 's/,"kind_rules":2//' {} +"#);
+    host.sh(
+        r#"find /srv/state -name 'ansible-*' -delete -o -name resources -exec sed -i 's/,"kind_rules":[0-9]*//' {} +"#,
+    );
     assert_eq!(apply(&["a"]), "a\n");
     assert_eq!(apply(&["a", "b"]), "a b\n");
     let noop = graph_of(["module: probe, args: {act: log, path: /srv/calls, value: c}, meta: {noop: true}"]);

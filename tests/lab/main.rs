@@ -44,6 +44,7 @@ mod fleet;
 mod full_disks;
 mod git_clones;
 mod hostile_peers;
+mod in_effect;
 mod installation;
 mod isolated_commands;
 mod killed_writes;

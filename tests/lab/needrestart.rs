@@ -30,6 +30,7 @@ fn needrestart_restarts_other_services_but_no_running_apply() {
     let by_exec = format!("exec: [{WAITS}, {{name: apt, cmd: apt-get install -y /srv/library.deb}}], {after}");
     for (resources, installs, apply) in [
         (&by_pkg, "'pkg[library]'", "systemd-run --wait --pipe -u own@unit -p TimeoutStopSec=5 mgmt apply /srv/site"),
+        (&by_exec, "'exec[apt]'", "systemd-run --wait --pipe -u own@unit -p TimeoutStopSec=5 mgmt apply /srv/site"),
         (&by_exec, "'exec[apt]'", "HOME=~root mgmt apply /srv/site --ssh $(hostname)=127.0.0.1"),
     ] {
         host.write("/srv/site/graph.yaml", &format!("resources: {{{}}}", resources.replace("INSTALLS", installs)));

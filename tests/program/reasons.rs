@@ -34,7 +34,7 @@ fn while_it_lasts(reason: Reason, example: &Example) -> Observation {
         Reason::Semaphore => (Busy, NO, NO, NO),
         Reason::NotReady | Reason::RunsLast => (Waiting, YES, NO, NO),
         Reason::ReportedOnlyError => (Failed, YES, YES, YES),
-        Reason::ReportedOnlyWarning | Reason::Noop => (WouldChange, YES, YES, YES),
+        Reason::ReportedOnlyWarning | Reason::FailedJob | Reason::Noop => (WouldChange, YES, YES, YES),
         Reason::Unreadable => (Paused, YES, NO, YES),
         Reason::Pause => (Paused, YES, YES, YES),
         Reason::OwnPackages => (Waiting, !example.traits.uses_shipped_objects, NO, NO),

@@ -2,6 +2,8 @@
 //!
 //! Plain arithmetic on moments. The caller provides the time.
 
+pub(super) mod echoes;
+
 use std::time::Duration;
 
 use crate::clock::Moment;
@@ -88,10 +90,12 @@ impl RepairThrottle {
         self.engaged = None;
     }
 
-    /// The wait, with the failure that stays meanwhile. `None`: the repair may run.
-    pub(crate) fn ask(&mut self, now: Moment) -> Option<(RepairWait, Fault)> {
-        let (fault, until) = self.engaged.clone().filter(|(_, until)| now < *until || self.is_futile())?;
-        let needs_alarm = !self.is_futile() && !std::mem::replace(&mut self.is_alarm_set, true);
+    /// The wait, with the failure that stays meanwhile. `None`: the repair may run. Time ends the wait only in an
+    /// agent, because the result of a batch run must not depend on how long a check takes.
+    pub(crate) fn ask(&mut self, now: Moment, is_agent: bool) -> Option<(RepairWait, Fault)> {
+        let expires = is_agent && !self.is_futile();
+        let (fault, until) = self.engaged.clone().filter(|(_, until)| now < *until || !expires)?;
+        let needs_alarm = expires && !std::mem::replace(&mut self.is_alarm_set, true);
         Some((if needs_alarm { RepairWait::SetAlarm(until) } else { RepairWait::Continue }, fault))
     }
 }

@@ -5,6 +5,14 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 
+/// Counts the changes that may have disturbed a polled vertex.
+#[derive(Debug, Default)]
+pub(super) struct SideEffects {
+    pub(super) count: u32,
+    /// The count at the last round of checks.
+    pub(super) rechecked: u32,
+}
+
 /// How much the work of a vertex matters to convergence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Activity {

@@ -154,8 +154,8 @@ impl Schedule {
         if self.has_mutant(RepairMutant::RepairNotDelayed) {
             return None;
         }
-        let (wait, fault) = self.vertices[slot as usize].throttle.as_mut()?.ask(now)?;
-        if let (RepairWait::SetAlarm(until), true) = (wait, self.options.recheck) {
+        let (wait, fault) = self.vertices[slot as usize].throttle.as_mut()?.ask(now, self.options.recheck)?;
+        if let RepairWait::SetAlarm(until) = wait {
             self.set_alarm(slot, Alarm::Repair, until);
         }
         Some(self.give_up(slot, &fault, now))

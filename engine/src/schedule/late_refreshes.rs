@@ -9,6 +9,7 @@ use crate::clock::Moment;
 use crate::graph::Graph;
 use crate::schedule::Schedule;
 use crate::schedule::successors::{LateNotifications, Successors};
+use crate::schedule::vertex::Notification;
 
 impl Schedule {
     /// Takes the late notifications of a new graph.
@@ -43,11 +44,11 @@ impl Schedule {
     }
 
     /// Records the refreshes that a change of this vertex causes.
-    pub(super) fn notify_late(&mut self, from: u32, chain: Option<u64>, only_restores: bool) {
+    pub(super) fn notify_late(&mut self, from: u32, notification: Notification) {
         for edge in self.late.receivers.edges_of(from) {
             let (to, _) = self.late.receivers.edge(edge);
             let vertex = &mut self.vertices[to as usize];
-            if vertex.accept_notification(chain, only_restores) {
+            if vertex.accept_notification(notification) {
                 vertex.has_late_refresh = true;
                 self.late.owed.insert(to);
                 self.update_pending_refresh(to);

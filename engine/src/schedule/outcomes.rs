@@ -54,6 +54,7 @@ impl Schedule {
         let result = vertex.watch_fault.take().map_or(result, Err);
         let is_refresh_due = vertex.is_refresh_due();
         vertex.only_restores &= !matches!(result, Ok(CheckSummary::Drifted(_, _, RepairTarget::Moving, _)));
+        vertex.repairs_file = matches!(result, Ok(CheckSummary::Drifted(_, _, RepairTarget::FixedFile, _)));
         vertex.is_creating =
             matches!(result, Ok(CheckSummary::Drifted(_, PackageOverlap::None | PackageOverlap::Creates, ..)));
         self.count_check(slot, &result, may_change);
@@ -162,6 +163,7 @@ impl Schedule {
                 self.push_reports(slot, reports, now);
                 if (is_right && self.settle_failures(slot)) || changed {
                     self.convergence.restart();
+                    self.record_side_effects(slot);
                     self.notify_successors(slot, now);
                     self.recheck_missing(slot, now);
                 }
@@ -205,6 +207,9 @@ impl Schedule {
                 let (next, changed) = vertex.refresh_succeeded(applied, &mut |report| reports.push(report));
                 let passes_refresh = vertex.traits.passes_refresh;
                 self.update_pending_refresh(slot);
+                if changed {
+                    self.record_side_effects(slot);
+                }
                 if changed || passes_refresh {
                     self.notify_successors(slot, now);
                 }
@@ -339,14 +344,13 @@ impl Schedule {
     /// After a change: refreshes the successors behind notify edges, and checks failed and observing ones again.
     fn notify_successors(&mut self, slot: u32, now: Moment) {
         let from = self.vertices[slot as usize].replacement.unwrap_or(slot);
-        let chain = self.recent_repairs.chain_of(slot);
-        let only_restores = self.vertices[slot as usize].only_restores;
-        self.notify_late(from, chain, only_restores);
+        let notification = self.vertices[slot as usize].notification(self.recent_repairs.chain_of(slot), now);
+        self.notify_late(from, notification);
         for edge in self.successors.edges_of(from) {
             let (to, notify) = self.successors.edge(edge);
             let revision = self.next_revision();
             let vertex = &mut self.vertices[to as usize];
-            if notify && vertex.accept_notification(chain, only_restores) {
+            if notify && vertex.accept_notification(notification) {
                 vertex.request_refresh(revision);
                 self.update_pending_refresh(to);
             }

@@ -84,6 +84,7 @@ impl Schedule {
         for slot in self.slots.clone() {
             if selects(&self.vertices[slot as usize].id) {
                 let revision = self.next_revision();
+                self.vertices[slot as usize].reverted_drift = None;
                 self.vertices[slot as usize].request_refresh(revision);
                 self.update_pending_refresh(slot);
                 self.update_vertex(slot, now);

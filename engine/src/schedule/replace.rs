@@ -65,6 +65,7 @@ impl Schedule {
         self.replace_edges(graph);
         self.find_packages(graph);
         self.assign_creation_turns(graph);
+        self.assign_ranks(graph);
         self.find_unrepaired(graph);
         for number in 0..self.slots.len() {
             self.start_if_ready(self.slots[number], now);
@@ -94,6 +95,7 @@ impl Schedule {
             (new.blockers, new.running_notifiers) = (old.blockers, old.running_notifiers);
             (new.package_rank, new.creation_turn) = (old.package_rank, old.creation_turn);
             (new.successors_may_run, new.may_have_changed) = (old.successors_may_run, old.may_have_changed);
+            new.rank = old.rank;
             *old = new;
             self.postpone_inherited_refresh(*slot);
             self.update_successors(*slot, now);
@@ -110,6 +112,13 @@ impl Schedule {
             let vertex = &mut self.vertices[self.slots[number] as usize];
             vertex.creation_turn = Some(turn);
             self.creations.record_phase(turn, self.slots[number], vertex.phase, vertex.is_creating);
+        }
+    }
+
+    fn assign_ranks(&mut self, graph: &Graph) {
+        for number in graph.order() {
+            self.last_rank += 1;
+            self.vertices[self.slots[number] as usize].rank = self.last_rank;
         }
     }
 

@@ -16,14 +16,27 @@ use crate::id::Id;
 use crate::reason::{Deferral, Reason};
 use crate::report::{ReportKind, VertexState};
 use crate::resource::{Applied, Cause, DriftParts, Fault, FaultEffect, PackageOverlap, RepairTarget, ResourceTraits};
+use crate::schedule::backoff::echoes::EchoDetector;
 use crate::schedule::backoff::{ExponentialBackoff, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairThrottle, TokenBucket};
 use crate::schedule::convergence::Activity;
-use crate::schedule::echoes::EchoDetector;
 use crate::schedule::flapping::{FlapDetector, RepairDecision};
 use crate::schedule::repair_chain::RepairChain;
 
 /// A watch is taken to report a change within this time.
 const WATCH_DELAY_MAX: Duration = Duration::from_secs(1);
+/// A service may have read drift that lasted longer, for example after a signal that systemd does not see.
+const SHORT_DRIFT_MAX: Duration = Duration::from_secs(10);
+
+/// Where a notification comes from.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Notification {
+    /// The chain of repairs that the change belongs to.
+    pub(crate) chain: Option<u64>,
+    /// See [`ScheduledVertex::only_restores`].
+    pub(crate) only_restores: bool,
+    /// See [`ScheduledVertex::reverted_drift`].
+    pub(crate) reverted_drift: Option<Moment>,
+}
 
 /// Identifies one request for cluster semaphores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +140,16 @@ pub(crate) struct ScheduledVertex {
     /// Whether it has been right with these parameters, and nothing new has come since: no drift with a moving target,
     /// and no refresh but from other restorations. Its next change then only restores that state.
     pub(crate) only_restores: bool,
+    /// Whether its last check found [`RepairTarget::FixedFile`].
+    pub(crate) repairs_file: bool,
+    /// If nothing but short-lived, reverted drift in files asked for its refresh: when the earliest drift began.
+    pub(crate) reverted_drift: Option<Moment>,
+    /// See [`ApplyContext::rank`](crate::resource::ApplyContext::rank).
+    pub(crate) rank: u64,
+    /// The count of [side effects](super::side_effects) when its last check began.
+    pub(crate) seen_side_effects: u32,
+    /// Whether convergence waits for its next poll.
+    pub(crate) delays_convergence: bool,
     /// The activity that the schedule has counted for this vertex.
     pub(crate) counted_activity: Activity,
     /// The last event.
@@ -213,6 +236,11 @@ impl ScheduledVertex {
             repair_chain: None,
             refresh_chain: None,
             only_restores: false,
+            repairs_file: false,
+            reverted_drift: None,
+            rank: 0,
+            seen_side_effects: 0,
+            delays_convergence: false,
             counted_activity: Activity::Idle,
             raised_revision: 1,
             checked_revision: 0,
@@ -311,7 +339,7 @@ impl ScheduledVertex {
             | Phase::Queued(ActionKind::Apply | ActionKind::Refresh)
             | Phase::Running(ActionKind::Apply | ActionKind::Refresh, _) => Activity::Working,
             _ if !was_settled || is_disputed || self.has_pending_refresh() => Activity::Working,
-            _ if self.cause == Cause::Poll => Activity::Polling,
+            _ if self.cause == Cause::Poll && !self.delays_convergence => Activity::Polling,
             _ => Activity::Rechecking,
         }
     }
@@ -353,11 +381,26 @@ impl ScheduledVertex {
         self.meta.poll.is_none().then_some(u64::from(self.generation) << u32::BITS | u64::from(self.full_checks))
     }
 
+    /// The notification for a change that has just ended.
+    pub(crate) fn notification(&self, chain: Option<u64>, now: Moment) -> Notification {
+        let reverted_drift = if self.repairs_file {
+            self.drift_start.filter(|start| now.since(*start) <= SHORT_DRIFT_MAX)
+        } else {
+            self.reverted_drift.filter(|_| self.traits.passes_refresh && self.traits.planned_refresh.is_none())
+        };
+        let only_restores = self.only_restores;
+        Notification { chain, only_restores, reverted_drift: reverted_drift.filter(|_| only_restores) }
+    }
+
     /// Records the origin of a notification. Returns whether the notification causes a refresh.
-    pub(crate) fn accept_notification(&mut self, chain: Option<u64>, only_restores: bool) -> bool {
+    pub(crate) fn accept_notification(&mut self, notification: Notification) -> bool {
+        let Notification { chain, only_restores, reverted_drift } = notification;
         if only_restores && self.traits.ignores_restorations {
             return false;
         }
+        // `None` is the smallest value, so any other reason for the refresh prevails.
+        self.reverted_drift =
+            if self.owes_refresh() { self.reverted_drift.min(reverted_drift) } else { reverted_drift };
         self.only_restores &= only_restores;
         self.refresh_chain = chain;
         true
@@ -384,6 +427,7 @@ impl ScheduledVertex {
     /// Takes over a refresh that was pending for the replaced vertex, or when an earlier run of mgmt ended.
     pub(crate) fn inherit_refresh(&mut self, revision: u64) {
         self.only_restores = false;
+        self.reverted_drift = None;
         self.refresh_requested = revision;
     }
 
@@ -488,12 +532,13 @@ impl ScheduledVertex {
         (self.fault, self.reported_fault) = (None, None);
         self.recheck.reset();
         if self.checked_revision == self.raised_revision {
+            self.delays_convergence = false;
             self.raised_at = None;
         }
         FollowUp::Idle
     }
 
-    /// Handles a successful repair. Also returns whether it changed something.
+    /// Handles a successful repair. Also returns whether its notify edges fire.
     pub(crate) fn apply_succeeded(
         &mut self,
         applied: Applied,
@@ -501,7 +546,9 @@ impl ScheduledVertex {
         now: Moment,
         report: &mut impl FnMut(ReportKind),
     ) -> (FollowUp, bool) {
+        let notifies = !matches!(applied, Applied::Noted(_));
         let (summary, refreshed, deferral) = match applied {
+            Applied::Noted(summary) => (summary, false, None),
             Applied::Unchanged => return (self.converged(false, report), false),
             Applied::Deferred { deferral, done: None } => return (self.defer(deferral, now, report), false),
             Applied::Deferred { deferral, done: Some(summary) } => (summary.into(), false, Some(deferral)),
@@ -531,7 +578,7 @@ impl ScheduledVertex {
             // The repair made it clean, so the events that came meanwhile are a new drift.
             self.cause = Cause::Drift;
         }
-        (next, true)
+        (next, notifies)
     }
 
     /// Handles a successful refresh. Also returns whether it changed something.
@@ -541,13 +588,11 @@ impl ScheduledVertex {
         report: &mut impl FnMut(ReportKind),
     ) -> (FollowUp, bool) {
         self.refresh_done = self.refresh_started;
-        let changed = if let Applied::Changed { summary, .. } = applied {
-            self.changes += 1;
+        let changed = matches!(applied, Applied::Changed { .. });
+        self.changes += u64::from(changed);
+        if let Applied::Changed { summary, .. } | Applied::Noted(summary) = applied {
             report(ReportKind::Refreshed { summary: summary.into_owned() });
-            true
-        } else {
-            false
-        };
+        }
         (self.converged(false, report), changed)
     }
 

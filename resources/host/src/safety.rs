@@ -4,6 +4,7 @@
 
 pub mod change;
 pub mod data_records;
+pub mod failed_jobs;
 pub mod held_change;
 pub mod inherited;
 pub mod mounts;
@@ -11,6 +12,7 @@ pub mod open_writers;
 pub mod programs;
 pub mod removals;
 pub mod restore_point;
+pub mod secret_edits;
 pub mod undo;
 pub mod waiters;
 
@@ -30,6 +32,9 @@ pub struct Safeguards {
     pub data_records: Option<data_records::DataRecords>,
     /// The copies of replaced files.
     pub undo: Option<undo::UndoStore>,
+    pub secret_edits: Option<secret_edits::SecretEdits>,
+    /// The scheduled jobs whose last run failed.
+    pub failed_jobs: Option<failed_jobs::FailedJobs>,
     /// Everything that repairs change while a deploy is on trial.
     pub restore_point: restore_point::RestorePoint,
     /// The mount points that should have a file system.
@@ -55,6 +60,8 @@ impl Safeguards {
             removals: None,
             data_records: None,
             undo: None,
+            secret_edits: None,
+            failed_jobs: None,
             restore_point: restore_point::RestorePoint::default(),
             mounts: mounts::ExpectedMounts::new(machine),
             inherited: inherited::SharedInheritance::default(),
@@ -76,6 +83,8 @@ impl Safeguards {
             removals: Some(removals::RemovalGuard::in_directory(directory)),
             data_records: Some(data_records::DataRecords::in_directory(directory)),
             undo: Some(undo::UndoStore::in_directory(directory)),
+            secret_edits: Some(secret_edits::SecretEdits::in_directory(directory)),
+            failed_jobs: Some(failed_jobs::FailedJobs::in_directory(directory)),
             ..Self::new(machine)
         }
     }

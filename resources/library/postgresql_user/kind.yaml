@@ -18,6 +18,9 @@ notes: |
   `alice` granted `staff` to `bob`, PostgreSQL 16 and later refuse to revoke `staff` from `alice`: revoke it from `bob`
   first.
 
+  Removing a role from `member_of` does not revoke the membership. mgmt reports it as a remnant, which is a warning
+  under `prune:`, and prints the `mgmt prune` command that revokes it. Moving the role to `not_member_of` revokes it directly.
+
   ## Passwords
 
   mgmt compares the password with the stored hash, without logging in. The password never appears in an SQL statement,
@@ -96,6 +99,7 @@ parameters:
 access:
   unless: {login: 'false'}
   revoke: {login: false}
+  entries: {member_of: not_member_of}
 needs:
   resources: ['postgresql_user[$p_member_of $p_port]']
   programs: [psql, pg_isready, setpriv]

@@ -10,6 +10,7 @@ mod crontab_entry;
 mod declaration;
 mod duplicates;
 pub mod examine;
+mod last_run;
 mod schedule;
 mod units;
 
@@ -35,6 +36,7 @@ use mgmt_host::system::tools::{self, Tool};
 use crate::kinds::common::unit_state::keep_unit_state;
 use crate::kinds::cron::clock_change::{ClockChanges, LOCAL_ZONE};
 use crate::kinds::cron::duplicates::DuplicateSearch;
+use crate::kinds::cron::last_run::LastRun;
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::CronJob;
 use crate::kinds::file::{self, FileResource};
@@ -49,10 +51,14 @@ const ANALYZE: &str = "systemd-analyze";
 /// A timer and its service. `job` is `None` if they should not exist.
 #[derive(Debug, PartialEq)]
 struct Cron {
+    /// As `cron[name]`.
+    resource: String,
     stem: String,
     job: Option<CronJob>,
     timer: FileResource,
     service: FileResource,
+    /// The service as 0.3.0 wrote it, which stays until the job's declaration changes.
+    legacy_service: FileResource,
     host: HostRef,
     schedule_validated: ScheduleValidated,
 }
@@ -189,6 +195,22 @@ impl Cron {
         }
     }
 
+    /// What is left to report when the units are as declared.
+    async fn report(&self, service: &SystemdUnit, purpose: Purpose) -> Result<Option<Deferral>, Fault> {
+        let failure = if self.job.is_some() { self.last_run(service).warning(purpose).await? } else { None };
+        if failure.is_some() { Ok(failure) } else { self.report_duplicates().await }
+    }
+
+    fn last_run<'a>(&'a self, service: &'a SystemdUnit) -> LastRun<'a> {
+        LastRun { resource: self.resource.clone(), service, host: &self.host }
+    }
+
+    async fn has_legacy_service(&self, context: &CheckContext) -> Result<bool, Fault> {
+        // No watch stands behind this check.
+        let context = CheckContext { watch_epoch: None, event_age: None, ..context.clone() };
+        Ok(matches!(self.legacy_service.check(&context).await?, CheckResult::Converged))
+    }
+
     /// Why the user of the job cannot run it.
     async fn check_user(&self) -> Result<(), Fault> {
         let Some(user) = self.job.as_ref().and_then(|job| job.user.clone()) else { return Ok(()) };
@@ -300,7 +322,10 @@ impl Resource for Cron {
                 CheckResult::Deferred(awaited) => return Ok(CheckResult::Deferred(awaited)),
             };
         }
-        let [timer, service] = files;
+        let [timer, mut service] = files;
+        if timer.is_none() && service.is_some() && self.has_legacy_service(context).await? {
+            service = None;
+        }
         if let Some(job) = self.job.as_ref().filter(|_| timer.is_some()) {
             self.validate_schedule(job).await?;
         }
@@ -317,7 +342,10 @@ impl Resource for Cron {
         let schedule = self.job.as_ref().map(|job| &job.schedule);
         let changes = unit_changes(schedule, changed, &timer_unit, &service_unit);
         if !changed && changes == UnitChanges::default() {
-            return Ok(self.report_duplicates().await?.map_or(CheckResult::Converged, CheckResult::Deferred));
+            return Ok(self
+                .report(&service_unit, context.purpose)
+                .await?
+                .map_or(CheckResult::Converged, CheckResult::Deferred));
         }
         if context.purpose != Purpose::Converge && !rights::is_root() {
             return Ok(CheckResult::Unknown("the timer differs, and changing it needs root or a polkit rule".into()));
@@ -332,7 +360,11 @@ impl Resource for Cron {
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let done = self.repair(drift, context).await?;
-        Ok(match self.report_duplicates().await? {
+        let service = self.manager().read_unit(&self.unit_name("service")).await?;
+        if self.job.is_none() {
+            self.last_run(&service).forget().await?;
+        }
+        Ok(match self.report(&service, Purpose::Converge).await? {
             None => Applied::changed(done),
             Some(deferral) => Applied::Deferred { deferral, done: Some(done.to_owned()) },
         })

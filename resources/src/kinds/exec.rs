@@ -200,6 +200,7 @@ impl Exec {
 
     /// Runs the commands that are due. Returns the exit code of the last one before `donecmd`.
     async fn run(&self, reason: &RunReason, context: &ApplyContext, has_started: &AtomicBool) -> Result<u8, Fault> {
+        mgmt_host::system::packages::needrestart::renew_exception().await;
         // Recorded before the run, so that a file that changes during the run counts as newer.
         let mtimes = FileMtimes::read(&self.mtimes)?;
         let checked_settings = self.settings.check_settings().await?.under_lock_of(context)?;

@@ -56,7 +56,7 @@ use crate::kind::{
 use crate::kinds::file::attributes::OwnerIds;
 use crate::kinds::file::check::{CheckMemory, FileCheck, FileCheckError, PathForecast};
 use crate::kinds::file::compared::ComparedContents;
-use crate::kinds::file::contents::DesiredContents;
+use crate::kinds::file::contents::{DesiredContents, SourceVersion};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::FileRepair;
 use crate::kinds::file::entry_ref::EntryRef;
@@ -70,6 +70,7 @@ use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
 pub(crate) use drift::FileDrift;
+pub(crate) use fields::UNSAFE_WRITES;
 pub(crate) use remove::{TreeError, entry_names, open_subdirectory, remove as remove_tree};
 pub use security::examine;
 pub use stale_temp::DRAFT_PREFIX;
@@ -102,6 +103,16 @@ A missing file is created if you set `state: exists`, or provide contents with `
 mgmt writes a temporary file in the same directory, sets its owner and mode, and renames it over the old file. Readers
 never see a partial file. The old file's ACL, SELinux label and user extended attributes are preserved. Unless
 `durable` is false, mgmt syncs the file to disk before reporting success.
+
+A container that bind-mounts a single file keeps seeing the old file after a rename. Set `unsafe_writes: true` to
+overwrite the file in place instead. `mgmt undo` and rollbacks then keep its inode too. A reader may see a partly written
+file, and so may the next boot after a crash.
+
+## Unit files, sshd and sudo
+
+After mgmt changes or removes a system unit file or drop-in, it performs a daemon-reload. To restart the service too,
+notify its `svc`. Changes to the configuration of sshd and sudo are tested first, and mgmt warns about settings that
+have no effect: see `mgmt explain line`.
 
 ## Symlinks
 
@@ -224,6 +235,7 @@ resources:
         "source_modes",
         "keep_directories",
         "durable",
+        "unsafe_writes",
     ],
     build,
 };
@@ -249,6 +261,8 @@ struct FileFlags {
     /// It belongs to the armed watch, and ends with it.
     tree: Mutex<Weak<WatchedTree>>,
     compared: OnceLock<Arc<ComparedContents>>,
+    /// The version of `source` with which the file was last OK.
+    copied_source: Mutex<Option<SourceVersion>>,
 }
 
 /// Always equal, because the flags are not part of the desired state.
@@ -268,14 +282,18 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     // Other resources may edit a file that only gets its first version here.
     let writes = (has_contents && resource.desired.options.replace)
         .then(|| WrittenContents(Arc::<FileSpec>::clone(&resource.desired)));
-    let relations =
-        ResourceRelations { writes, has_check: resource.desired.check.is_some(), ..resource.desired.relations() };
+    let relations = ResourceRelations {
+        writes,
+        has_check: resource.desired.check.is_some(),
+        writes_in_place: resource.desired.options.in_place,
+        ..resource.desired.relations()
+    };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 
 /// The file or directory that a resource manages, if its mode keeps other users out.
 pub fn closed_path(resource: &mgmt_engine::dyn_resource::AnyResource) -> Option<&Path> {
-    let desired = &(&**super::common::sshd_overrides::unwrapped(resource) as &dyn std::any::Any)
+    let desired = &(&**super::common::file_readers::unwrapped(resource) as &dyn std::any::Any)
         .downcast_ref::<FileResource>()?
         .desired;
     let is_closed = match desired.entry_type {
@@ -343,7 +361,7 @@ impl Resource for FileResource {
     type Drift = FileDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits::PROVABLE
+        ResourceTraits { only_writes_files: true, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -390,7 +408,15 @@ impl Resource for FileResource {
             Ok(forecast) => forecast,
             Err(why) => return Ok(CheckResult::Unknown(why)),
         };
-        let result = self.with_losses(self.check_until_steady(context, forecast).await?, context).await?;
+        let source = self.source_version();
+        let mut result = self.with_losses(self.check_until_steady(context, forecast).await?, context).await?;
+        match &mut result {
+            CheckResult::Converged => *self.flags.0.copied_source.lock() = source,
+            CheckResult::Drifted(drift) => {
+                drift.has_same_source = source.is_some() && source == *self.flags.0.copied_source.lock();
+            }
+            CheckResult::Unknown(_) | CheckResult::Deferred(_) => {}
+        }
         if matches!(result, CheckResult::Converged)
             && context.purpose == Purpose::Converge
             && self.flags.0.sync_pending.load(Ordering::Relaxed)
@@ -401,6 +427,10 @@ impl Resource for FileResource {
     }
 
     async fn apply(&self, drift: FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let source = self.source_version();
+        if drift.has_same_source && source != *self.flags.0.copied_source.lock() {
+            return Err(Fault::new("its source changed after the check").with_effect(FaultEffect::Outdated));
+        }
         // Set before the repair and cleared after it. If the repair fails in between, the next check makes up for the
         // sync.
         let was_pending = self.flags.0.sync_pending.swap(self.desired.durable, Ordering::Relaxed);
@@ -412,6 +442,7 @@ impl Resource for FileResource {
             }
         })?;
         self.flags.0.sync_pending.store(false, Ordering::Relaxed);
+        *self.flags.0.copied_source.lock() = source;
         if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| has_empty_source) {
             guard.set_had_files(&self.desired.path, false);
         }
@@ -420,6 +451,16 @@ impl Resource for FileResource {
 }
 
 impl FileResource {
+    /// `None` unless the file is a copy of a local source, and the agent may revert drift in it.
+    fn source_version(&self) -> Option<SourceVersion> {
+        match &self.desired.entry_type {
+            DesiredType::File(DesiredContents::CopyOf(source)) if !self.desired.slow && !self.host.single_run => {
+                SourceVersion::of(source)
+            }
+            _ => None,
+        }
+    }
+
     async fn check_path(
         &self,
         context: &CheckContext,

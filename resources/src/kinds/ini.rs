@@ -11,6 +11,7 @@ mod touched;
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::common::check_command::FILE_CHECK;
+use crate::kinds::file::UNSAFE_WRITES;
 use crate::kinds::file::edited::FileEdit as _;
 use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path, part_objects};
 use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule};
@@ -85,7 +86,7 @@ resources:
     separator: '='
 ",
     fields: FIELDS,
-    rare_fields: &["repeated"],
+    rare_fields: &["unsafe_writes", "repeated"],
     build,
 };
 
@@ -119,6 +120,7 @@ static FIELDS: &[ParamInfo] = &[
     ),
     CREATE_FILE,
     FILE_CHECK,
+    UNSAFE_WRITES,
 ];
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {

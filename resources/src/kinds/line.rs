@@ -5,6 +5,7 @@
 
 mod encoding;
 mod replace;
+mod section;
 mod text;
 pub(super) mod text_file;
 
@@ -19,6 +20,7 @@ use crate::kind::{
     BuildContext, BuiltResource, FormerBlock, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params, field,
 };
 use crate::kinds::common::check_command::FILE_CHECK;
+use crate::kinds::file::UNSAFE_WRITES;
 use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule, Remedy, StoredValue, line_digest};
 use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 
@@ -61,7 +63,8 @@ already contains `line`, mgmt replaces none of the matching lines.
 lookbehind.
 
 `below` and `above` limit the search to the text between two lines. If the `below` line is not found, the resource
-fails. If the `above` line is not found, the search continues to the end of the file.
+fails. If the `above` line is not found, the search continues to the end of the file. Without `above`, a `below` that is
+a section header selects only that section.
 
 The replacement must be idempotent. If a second pass would change the file again, as with `match: quiet` and `replace:
 quiet splash`, the resource fails without writing.
@@ -74,16 +77,19 @@ out of order, the resource fails, reports the lines, and writes nothing until yo
 ## Where lines are inserted
 
 A missing line or block is appended to the file. To insert it next to an existing line instead, set `below` or `above`.
-If the `below` line is not found, the insertion fails. Existing lines are not moved.
+If the `below` line is not found, the insertion fails. Existing lines are not moved. If one run adds several lines to a
+file, mgmt inserts them one by one in the graph's order, so every host gets the same file. Each goes directly below its
+`below` line, so the last of several ends up first. Use a `block` if their order matters.
 
 `below` and `above` also limit where mgmt looks for existing lines. For example, `above: 'Match '` makes mgmt ignore the
-`Match` sections of sshd_config, and `below: '[mysqld]'` makes it ignore the sections before `[mysqld]`. `below_match`
-only chooses where to insert.
+`Match` sections of sshd_config. If `below` is a section header, such as `[mysqld]`, the search ends at the next header.
+`below_match` only chooses where to insert. A block is found by its markers, wherever they are.
 
 ## Writing the file
 
 The file is replaced atomically. It keeps its mode, owner, ACL, extended attributes, CRLF line endings, byte-order
-mark and UTF-16 encoding. If the path is a symlink, the resource fails.
+mark and UTF-16 encoding. If the path is a symlink, the resource fails. To edit a file that is bind-mounted into a
+container, or is itself a mount point, set `unsafe_writes: true` on every resource that edits it.
 
 Several resources can edit one file. `mgmt validate` reports an error if one of them would remove or replace another's
 line. Do not also manage the contents with `file`: the resources would undo each other's changes.
@@ -104,11 +110,31 @@ sshd uses the first value that it reads, and most distributions include `sshd_co
 `sshd_config`. A drop-in such as cloud-init's `50-cloud-init.conf` therefore overrides the main file and later drop-ins.
 Put your settings in an early drop-in, such as `00-logins.conf`.
 
-If a `line`, `ini` or `file` resource under /etc/ssh manages a setting, and sshd uses a different value from another
-line, the resource warns and reports that file and line. It also warns about a `.conf` drop-in that sshd does not read.
-The warning does not block dependent resources, and ends as soon as the conflict is gone. mgmt ignores `Match` blocks,
-keywords that add up, such as `Port` and `AllowUsers`, and a few whose precedence depends on the OpenSSH release, such
-as `MaxStartups`.",
+If a `line`, `ini` or `file` resource under /etc/ssh manages a setting that an ordinary connection does not get, the
+resource warns and reports the cause:
+
+- Another line overrides the setting, also in a block such as `Match all`.
+- The line was appended to a file that ends with a `Match` block. Set `above: 'Match '`. If you mean the line for that
+  block, indent it or set `below`.
+- sshd does not read the drop-in, for example because its name does not end in `.conf`.
+
+The warning does not block dependent resources, and ends as soon as the cause is gone. mgmt ignores keywords that add
+up, such as `Port` and `AllowUsers`, and a few whose precedence depends on the OpenSSH release, such as `MaxStartups`.
+
+Similarly, mgmt warns if sudo skips a managed file in /etc/sudoers.d, for example because its name contains a dot, or if
+a later rule overrides a user's or group's rule for all commands.
+
+## Syntax errors in sshd and sudo files
+
+Before it changes sshd_config, sudoers or their drop-ins, mgmt runs `sshd -t` or `visudo -c` on a copy that has all of
+the graph's changes. If the test passes now and would fail afterwards, the resource with the mistake fails, and its file
+stays unchanged. A plan reports the same error.
+
+mgmt also refuses an owner or mode with which sudo would reject /etc/sudoers or /etc/sudoers.d, or sshd a host key.
+It does not test files that are included from outside /etc/ssh or /etc/sudoers.d.
+
+mgmt proceeds if the test cannot run. It never refuses `mgmt undo`, a rollback, or a change that only removes lines or
+files. A resource's own `check` replaces this test.",
     watches: "\
 Watches the file. While the resource is OK, edits to other lines do not trigger a check. Ignores notifications.",
     undo: "\
@@ -133,7 +159,7 @@ resources:
       192.0.2.2 two.lab
 ",
     fields: FIELDS,
-    rare_fields: &["exact_match", "marker", "below_match", "after", "before", "append"],
+    rare_fields: &["unsafe_writes", "exact_match", "marker", "below_match", "after", "before", "append"],
     build,
 };
 
@@ -199,6 +225,7 @@ static FIELDS: &[ParamInfo] = &[
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the line or block exists."),
     CREATE_FILE,
     FILE_CHECK,
+    UNSAFE_WRITES,
 ];
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
@@ -214,7 +241,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
 
 fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
-    let identifying = ["path", "line", "marker", "below", "above", "check"];
+    let identifying = ["path", "line", "marker", "below", "above", "check", "unsafe_writes"];
     let removal = Declaration::absent(INFO.name, context.name, params, &identifying);
     let setting = Declaration::absent(INFO.name, context.name, params, &["starts", "match", "below", "above"]).params;
     let path = parse_path(params, &mut problems);
@@ -236,7 +263,7 @@ fn build_edit(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltRe
         problems.extend(part.as_ref().and_then(|part| problem_without_append(part, create)));
     }
     let (Some(path), Some(part), true) = (path, part, problems.is_empty()) else { return Err(problems) };
-    let edits = Some(part.edited_lines(&path, absent).into());
+    let edits = Some(part.edited_lines(&path, absent, &position).into());
     let object = match &part {
         // No other value of it replaces this one.
         ManagedPart::Line { line: Some(line), versions: None } if context.sensitive => {
@@ -293,7 +320,7 @@ pub(crate) fn former_block(removal: &Declaration, is_pruned: bool) -> Option<For
 fn parse_replacement(params: &mut Params, replacement: &str, problems: &mut Vec<ParamProblem>) -> Option<ReplaceEdit> {
     let (below, above) = (take_line(params, "below", problems), take_line(params, "above", problems));
     let expression = params.non_empty_text("match");
-    for (field, _) in params.iter().filter(|(field, _)| *field != FILE_CHECK.name) {
+    for (field, _) in params.iter().filter(|(field, _)| ![FILE_CHECK.name, UNSAFE_WRITES.name].contains(field)) {
         problems.push(ParamProblem::new(field, "cannot be combined with replace, which takes match, below and above"));
     }
     problems.push(match expression.map(|expression| Substitution::new(&expression, replacement)) {
@@ -545,6 +572,9 @@ mod tests {
         assert_eq!(port.contradicted_line(&edits(&[("block", "a\nPort 2222\n")])), Some("Port 2222"));
         assert_eq!(edits(&[("line", "Port 22"), ("state", "absent")]).contradicted_line(&port), Some("Port 22"));
         assert_eq!(port.contradicted_line(&edits(&[("line", "#Port 1")])), None, "a comment stays");
+        let in_section = |header, line| edits(&[("below", header), ("starts", "a="), ("line", line)]);
+        assert_eq!(in_section("[s]", "a=1").contradicted_line(&in_section("[t]", "a=2")), None);
+        assert_eq!(in_section("[s]", "a=1").contradicted_line(&in_section("[s]", "a=2")), Some("a=2"));
         let exact = edits(&[("line", "Port 22"), ("match", "^#?Port "), ("exact_match", "true")]);
         assert_eq!(exact.contradicted_line(&edits(&[("line", "#Port 1")])), Some("#Port 1"));
     }

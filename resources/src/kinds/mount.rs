@@ -6,6 +6,7 @@
 mod declaration;
 mod fstab;
 mod identity;
+mod new_options;
 mod options;
 
 use std::fmt;
@@ -13,12 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Fault, PlannedEffect,
+    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Fault, PlannedEffect, Purpose,
     RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::files::if_present;
 use mgmt_host::system::paths::mount_table::{MOUNT_TABLE, MountTable, MountTableEntry, processes_using};
 use mgmt_host::system::tools::Tool;
 use mgmt_host::system::watches::procfs;
@@ -154,6 +156,12 @@ impl Resource for Mount {
             return Ok(CheckResult::Converged);
         }
         keep_awake();
+        // A new mount is a test in itself.
+        let is_about_to_mount = mount == Some(MountProblem::Missing) && context.purpose == Purpose::Converge;
+        if let Some(spec) = self.persisted_spec().filter(|_| file.is_some() && !is_about_to_mount) {
+            let present_type = self.top_mount()?.map(|mounted| mounted.fstype).filter(|_| spec.fstype == "auto");
+            new_options::check_syntax(spec, present_type.as_ref().unwrap_or(&spec.fstype))?;
+        }
         let loss = self.loss(mount.as_ref())?;
         Ok(CheckResult::Drifted(Drift { path: self.path.clone(), mount, file, loss }))
     }
@@ -177,11 +185,14 @@ impl Resource for Mount {
             }
             (Some(MountProblem::OtherOptions(difference, source)), WantedMount::Mounted(spec)) => {
                 self.remount(spec, &difference, &source).await?;
-                summaries.push("remounted with new options".to_owned());
+                summaries.push(self.remount_summary(spec)?);
             }
             (Some(MountProblem::Present), _) => {
                 self.unmount().await?;
                 summaries.push("unmounted".to_owned());
+            }
+            (None, WantedMount::Mounted(spec)) if drift.file.is_some() => {
+                summaries.extend(self.try_options(spec).await?)
             }
             (None, _) | (Some(_), WantedMount::Unmounted | WantedMount::Either(_)) => {}
         }
@@ -275,6 +286,51 @@ impl Mount {
         Ok(EarlierState::Mounted(path, arguments.into()))
     }
 
+    fn persisted_spec(&self) -> Option<&MountSpec> {
+        self.fstab_entry.as_ref()?.edit().spec.as_ref()
+    }
+
+    /// Activates the new options that the kernel does not show, which also tests them. Returns the summary.
+    async fn try_options(&self, spec: &MountSpec) -> Result<Option<String>, Fault> {
+        let Some(mounted) = self.top_mount()?.filter(|mounted| !mounted.is_automount_point()) else { return Ok(None) };
+        let untried = self.untried_options(spec, &mounted)?;
+        if untried.is_empty() {
+            return Ok(None);
+        }
+        if new_options::has_helper(&mounted.fstype) {
+            return Ok(Some(self.warn_of_pending(&untried)));
+        }
+        if self.host.safety.is_being_verified() {
+            self.host.safety.change_state(self.present_state()?)?;
+        }
+        self.remount(spec, &OptionDifference::default(), &mounted.source).await?;
+        self.remount_summary(spec).map(Some)
+    }
+
+    /// The options that are new to the entry, and that the kernel does not show, separated by commas.
+    fn untried_options(&self, spec: &MountSpec, mounted: &MountTableEntry) -> Result<String, Fault> {
+        let fstab = self.host.machine.fstab();
+        let text = if_present(std::fs::read(&fstab)).map_err(|error| Fault::path("read", &fstab, error))?;
+        let in_fstab = FstabEntry::present_options(&self.path, &text.unwrap_or_default())?;
+        Ok(new_options::untried(spec, mounted, &in_fstab).join(","))
+    }
+
+    /// XFS and tmpfs, for example, ignore some options in a remount.
+    fn remount_summary(&self, spec: &MountSpec) -> Result<String, Fault> {
+        let pending = self.top_mount()?.map(|mounted| self.untried_options(spec, &mounted)).transpose()?;
+        Ok(match pending.filter(|pending| !pending.is_empty()) {
+            Some(pending) => format!("remounted, but {}", self.warn_of_pending(&pending)),
+            None => "remounted with new options".to_owned(),
+        })
+    }
+
+    fn warn_of_pending(&self, options: &str) -> String {
+        let pending = format!("{options} may take effect only at the next mount");
+        let remedy = "The kernel does not show it as active. Before the next boot, test it with umount and mount";
+        tracing::warn!("mount: {}: {pending}. {remedy}", self.path.display());
+        pending
+    }
+
     /// The file system that a refresh remounts.
     fn refreshed_spec(&self) -> Option<&MountSpec> {
         match &self.wanted {
@@ -316,7 +372,11 @@ impl Mount {
             ["remount"].into_iter().chain(difference.defaults.iter().copied()).chain(wanted).collect();
         // Without the source, mount(8) would add the options that are still in /etc/fstab.
         let tool = Tool::new("mount").arg("-o").arg(options.join(",")).arg("--").arg(source);
-        self.run_mount(tool).await?;
+        self.run_mount(tool).await.map_err(|fault| {
+            let remedy = "Check `options`. Some cannot be set in a remount: unmount the file system, and mgmt mounts it \
+                again. If it is always busy, edit /etc/fstab by hand and reboot";
+            Fault::new(format!("the remount failed, so /etc/fstab was not changed: {fault}. {remedy}")).with_effect(fault.effect())
+        })?;
         match self.compare().await? {
             Some(MountProblem::OtherOptions(difference, _)) => {
                 Err(Fault::new(format!("it was remounted, but is still mounted {difference}. Unmount it by hand")))

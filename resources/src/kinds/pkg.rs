@@ -12,12 +12,12 @@ pub mod upgrade;
 mod work;
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, FixedIn, Purpose, Resource,
-    ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Drift, Fault, FixedIn, PlannedEffect,
+    Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::safety::held_change::HeldChange;
@@ -55,6 +55,9 @@ pub static INFO: KindInfo = KindInfo {
     notes: "\
 The resource name is the package name. For a foreign architecture, add a suffix, as in `libc6:i386`. To remove a
 package, set `state: uninstalled`.
+
+If apt already installed the package as a dependency, mgmt marks it as manually installed, so that `apt autoremove`
+keeps it. That mark notifies no resource, and stays after a rollback.
 
 ## Pinning or upgrading a version
 
@@ -136,8 +139,8 @@ A running transaction continues even if mgmt stops, and mgmt picks up the result
 an apt or dnf transaction, but cancels a PackageKit transaction that stalls for 5 minutes. mgmt waits for other package
 managers, and first completes any interrupted dpkg run.
 
-needrestart still restarts services after a transaction, except the service in which mgmt runs. mgmt excludes that
-service with a temporary file in /etc/needrestart/conf.d.
+needrestart still restarts services after a transaction, except the service in which mgmt runs. For as long as mgmt
+runs, a file in /etc/needrestart/conf.d excludes that service, also when an `exec` or an administrator runs apt.
 
 While a package manager is changing packages, mgmt postpones repairs to all packages, services and scheduled jobs. mgmt
 still repairs files, except those that the package manager is changing. `mgmt status` shows which program mgmt is
@@ -222,22 +225,42 @@ struct Pkg {
     _registration: WantedPackage,
 }
 
-/// What is wrong with the package. It keeps the default planned effects: installing a package may change any path.
+/// What is wrong with the package.
 #[derive(Debug, PartialEq, Eq)]
-struct PkgDrift {
-    parts: Vec<String>,
-    fixed_in: Option<FixedIn>,
+enum PkgDrift {
+    Differs {
+        parts: Vec<String>,
+        fixed_in: Option<FixedIn>,
+    },
+    /// Only that apt has it as a dependency of others.
+    Automatic,
 }
 
 impl fmt::Display for PkgDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.parts.join("; "))
+        match self {
+            Self::Differs { parts, .. } => f.write_str(&parts.join("; ")),
+            Self::Automatic => f.write_str("is marked as automatically installed"),
+        }
     }
 }
 
 impl Drift for PkgDrift {
     fn fixed_in(&self) -> Option<FixedIn> {
-        self.fixed_in
+        if let Self::Differs { fixed_in, .. } = self { *fixed_in } else { None }
+    }
+
+    fn is_only_noted(&self) -> bool {
+        *self == Self::Automatic
+    }
+
+    fn is_restorable(&self) -> bool {
+        *self == Self::Automatic
+    }
+
+    /// Installing a package may change any path.
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        if *self == Self::Automatic { Vec::new() } else { vec![("/".into(), PlannedEffect::Anything)] }
     }
 }
 
@@ -294,23 +317,31 @@ impl Resource for Pkg {
                     Err(error) => parts.push(format!("would fail: {}", error.fault)),
                 }
             }
-            return Ok(CheckResult::Drifted(PkgDrift { parts, fixed_in }));
+            return Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }));
         }
         Box::pin(self.forecast(&change, difference, fixed_in, context)).await
     }
 
-    async fn apply(&self, _: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+    async fn apply(&self, drift: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let repair = async {
+            let tool = self.host.packages.maintenance(self.provider);
+            if drift == PkgDrift::Automatic {
+                tool.mark_manual(&self.package.name).await.map_err(Fault::untouched)?;
+                return Ok(Applied::Noted("marked as manually installed".into()));
+            }
             let applied = match &self.file {
                 Some(file) => self.install_file(file, context).await?,
                 None => self.change(self.package.clone()).await?,
             };
             let mut done = match applied {
                 Applied::Unchanged => Vec::new(),
-                Applied::Changed { summary, .. } => vec![summary.into_owned()],
+                Applied::Changed { summary, .. } | Applied::Noted(summary) => vec![summary.into_owned()],
                 Applied::Deferred { .. } => return Ok(applied),
             };
-            let tool = self.host.packages.maintenance(self.provider);
+            if self.needs_manual_mark(context.cause).await? {
+                tool.mark_manual(&self.package.name).await?;
+                done.push("marked as manually installed".to_owned());
+            }
             done.extend(self.settings.repair(&self.package, &tool, context.is_unfinished).await?);
             Ok(if done.is_empty() { Applied::Unchanged } else { Applied::changed(done.join("; ")) })
         };
@@ -354,7 +385,7 @@ impl Pkg {
             differences.push(words);
         }
         if !differences.is_empty() {
-            return drifted(PkgDrift { parts: differences, fixed_in: None });
+            return drifted(PkgDrift::Differs { parts: differences, fixed_in: None });
         }
         if is_plan
             && change.wanted == DesiredPackageState::Newest
@@ -362,7 +393,18 @@ impl Pkg {
         {
             return Ok(CheckResult::Unknown("the package lists would change first".to_owned()));
         }
-        Ok(CheckResult::Converged)
+        let needs_mark = self.needs_manual_mark(context.cause).await?;
+        Ok(if needs_mark { CheckResult::Drifted(PkgDrift::Automatic) } else { CheckResult::Converged })
+    }
+
+    /// Whether `apt autoremove` could remove a newly declared package. An upgrade of mgmt alone changes no mark.
+    async fn needs_manual_mark(&self, cause: Cause) -> Result<bool, Fault> {
+        let is_new = matches!(cause, Cause::First | Cause::Reload)
+            && !self.host.safety.inherited.is_held(&self.removal_owner.resource);
+        Ok(is_new
+            && self.package.wanted != DesiredPackageState::Uninstalled
+            && rights::is_root()
+            && self.host.packages.maintenance(self.provider).is_automatic(&self.package.name).await?)
     }
 
     async fn install_file(&self, file: &PackageFile, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -436,7 +478,7 @@ impl Pkg {
         parts.extend((change.hold == Some(true)).then(|| "would be put on hold".to_owned()));
         if change.origin == PackageOrigin::UnreadFile {
             parts.push("the package file and its dependencies are only checked when applying".to_owned());
-            return Ok(CheckResult::Drifted(PkgDrift { parts, fixed_in }));
+            return Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }));
         }
         let gets_new_lists = packages.expects_other_versions(planned)
             || packages.maintenance(self.provider).lacks_lists()
@@ -463,7 +505,7 @@ impl Pkg {
             }
             Err(error) => return Err(error.fault),
         }
-        Ok(CheckResult::Drifted(PkgDrift { parts, fixed_in }))
+        Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }))
     }
 
     fn relations(&self) -> ResourceRelations {

@@ -7,6 +7,7 @@ mod files;
 mod forecast;
 mod history;
 mod init_script;
+mod install;
 mod lost_process;
 pub mod name;
 mod nginx;
@@ -32,18 +33,20 @@ use crate::kind::{
     ResourceRelations, Teardown, field,
 };
 use crate::kinds::common::check_command::{CheckCommand, SERVICE_CHECK};
+use crate::kinds::common::socket_ports;
 use crate::kinds::common::unit_state::keep_unit_state;
 use crate::kinds::svc::decide::{DesiredUnitState, RefreshAction, RunState, StartupState, UnitDecision, UnitDrift};
 use crate::kinds::svc::environment::EnvironmentFiles;
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles};
 use crate::kinds::svc::forecast::PlannedUnit;
 use crate::kinds::svc::history::UnitHistory;
-use crate::kinds::svc::init_script::InitScript;
+use crate::kinds::svc::init_script::{InitScript, has_dead_daemon};
+use crate::kinds::svc::install::{KnownLinks, LinkChanges};
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::traits::{KindTraits, Subject};
 
+pub use crate::kinds::common::socket_ports::listeners::parse_listener;
 pub use crate::kinds::common::unit_settings::environment_files_in;
-pub use crate::kinds::svc::sockets::listeners::parse_listener;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -73,12 +76,22 @@ Some units, such as Debian's `postfix` and `postgresql`, are wrappers that stay 
 agent warns if a unit fails that the wrapper wants and that is `PartOf=` the wrapper. To have mgmt restart that unit,
 declare it too, for example `postfix@-`.
 
+systemd considers an `/etc/init.d` script active even after its daemon died. mgmt runs the script's `status` when the
+unit has no process of its own, and restarts the unit if the script says that the daemon is not running. No event shows
+that, so set `meta.poll` to have the agent notice it.
+
 ## Reloading and restarting
 
 When another resource changes and notifies the service (a refresh), mgmt reloads the unit, or restarts it if it does
 not support reloading. Units that are stopped or were just started are not refreshed. If a service ignores some
 settings on reload, set `refresh: restart` or `refreshcmd`. mgmt cannot tell if a service rejects its
 configuration after a successful reload command, as nginx does for a port in use.
+
+When the agent reverts an edit or a `chmod` of a file, it skips the restart if the service cannot have read the drift:
+the drift lasted at most ten seconds, and systemd neither started nor reloaded the unit meanwhile. The event says so.
+mgmt restarts the service after a pause or downtime of the agent, if the file has another hard link, or if the repair
+was slow and the service may still have been starting. Reloads and `refreshcmd` always run. For a service that rereads
+its files by itself, set `refreshcmd: systemctl restart NAME`.
 
 A reload cannot change a process's environment, so mgmt restarts instead of reloading if the unit file or an
 `EnvironmentFile` changed since the unit started. If you set `refresh: reload` or `refreshcmd`, mgmt instead warns when
@@ -97,8 +110,10 @@ which has no such generator: set `ListenStream=` in a drop-in of the socket, or 
 
 ## Unit files and daemon-reload
 
-A service automatically waits for the resources that provide its unit file, drop-ins and package. If the unit file
-changed, mgmt performs a daemon-reload before it acts on the unit. A daemon-reload does not restart the unit.
+A service automatically waits for the resources that provide its unit file, drop-ins and package. mgmt performs a
+daemon-reload after it changes or removes a file in a directory of system units, with or without a `svc` for that unit.
+Files that change together share one daemon-reload. If someone else changed the unit file, or it is linked from
+elsewhere, the unit's `svc` performs the daemon-reload. A daemon-reload does not restart the unit.
 
 While a unit is missing, invalid or masked, starting or enabling it fails, but stopping or disabling it succeeds. The
 resource recovers as soon as the unit is fixed. Before reporting a missing unit, mgmt reloads systemd once so that
@@ -108,6 +123,9 @@ generators, such as podman's Quadlet, can create it. A masked unit that is alrea
 
 `startup: masked` prevents a unit from starting, even before it is installed. Add `state: stopped` to stop it too. A
 unit whose file is in /etc/systemd/system cannot be masked. No `startup` value removes a mask: use `systemctl unmask`.
+
+`startup: enabled` follows the unit's `[Install]` section. If you change `WantedBy=`, `RequiredBy=` or `Alias=`, mgmt
+creates the new link and removes the old one. If you empty the section, the old links stay.
 
 Enabling a running service that has an `Alias=` can make systemd lose track of its process. mgmt then restarts the service.
 
@@ -201,6 +219,7 @@ struct Svc {
     sensitive: bool,
     files: UnitFiles,
     environment: EnvironmentFiles,
+    links: KnownLinks,
     host: HostRef,
     /// What has been learnt about the unit since the resource was created. Always equal, because it is not a parameter.
     history: UnitHistory,
@@ -243,6 +262,9 @@ impl Resource for Svc {
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {
         let is_plan = context.purpose != Purpose::Converge;
         if self.desired == DesiredUnitState::default() && (is_plan || !context.refresh_pending) {
+            if !is_plan && !self.host.single_run {
+                self.observe().await;
+            }
             return Ok(CheckResult::Converged);
         }
         let mut result = self.compare(context).await;
@@ -293,6 +315,17 @@ impl Svc {
         self.session || rights::is_root()
     }
 
+    /// Follows a unit that is only refreshed. If it cannot be read, a later refresh just restarts it.
+    async fn observe(&self) {
+        match self.manager().read_unit(&self.unit).await {
+            Ok(unit) => {
+                self.history.record_state(&unit);
+                self.history.subscriber().inspect(|subscriber| self.manager().record_seen(*subscriber, &unit));
+            }
+            Err(fault) => tracing::debug!("svc: cannot read {}: {fault}", self.unit),
+        }
+    }
+
     /// Compares the unit with its desired state.
     async fn compare(&self, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {
         if self.desired == DesiredUnitState::default() {
@@ -318,6 +351,12 @@ impl Svc {
                     self.confirm_running("restart", &ApplyContext::for_cause(context.cause)).await?;
                 }
                 self.warn_of_triggers(&unit).await?;
+                let may_ask_script = self.desired.state == Some(RunState::Running)
+                    && context.purpose.allows_guards()
+                    && rights::is_root();
+                if may_ask_script && has_dead_daemon(&unit).await {
+                    return Ok(CheckResult::Drifted(UnitDrift { has_dead_daemon: true, ..UnitDrift::default() }));
+                }
                 // A refresh restarts the socket anyway.
                 let lost_ports = if context.refresh_pending { BTreeSet::new() } else { self.lost_ports(&unit).await? };
                 Ok(match lost_ports.is_empty() {
@@ -335,7 +374,7 @@ impl Svc {
     /// The TCP ports of a socket unit that should be open, but are not.
     async fn lost_ports(&self, unit: &SystemdUnit) -> Result<BTreeSet<u16>, Fault> {
         match self.desired.state {
-            Some(RunState::Running) => sockets::lost_ports(unit, self.session, self.manager()).await,
+            Some(RunState::Running) => socket_ports::lost_ports(unit, self.session, self.manager()).await,
             _ => Ok(BTreeSet::new()),
         }
     }
@@ -363,6 +402,7 @@ impl Svc {
             // A change in a directory that was not watched yet may have been missed. With the new watches, look again.
             if !self.history.watch_paths(self.files.related_paths(&unit))? {
                 self.history.record_seen_files(stamps);
+                self.history.record_state(&unit);
                 if let Some(subscriber) = self.history.subscriber() {
                     self.manager().record_seen(subscriber, &unit);
                     let runs = self.desired.state != Some(RunState::Stopped)
@@ -450,7 +490,21 @@ impl Svc {
             LoadState::Missing => Fault::missing(error.to_string()),
             _ => Fault::new(error.to_string()),
         })?;
+        let links = match self.files.link_directory() {
+            Some(top)
+                if self.desired.startup == Some(StartupState::Enabled)
+                    && unit.file_state == "enabled"
+                    && !unit.needs_reload =>
+            {
+                self.links.changes(unit, top)
+            }
+            _ => LinkChanges::default(),
+        };
         Ok(match decision {
+            UnitDecision::Drifted(drift) if !links.is_empty() => UnitDecision::Drifted(UnitDrift { links, ..drift }),
+            UnitDecision::Converged if !links.is_empty() => {
+                UnitDecision::Drifted(UnitDrift { links, ..UnitDrift::default() })
+            }
             UnitDecision::Wait(_) if self.history.is_given_up(unit) => {
                 let action = if unit.active == ActiveState::Activating { "start" } else { "stop" };
                 return Err(Fault::new(format!(
@@ -529,6 +583,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         session,
         sensitive: context.sensitive,
         environment: EnvironmentFiles::of(&files),
+        links: if startup == Some(StartupState::Enabled) {
+            KnownLinks::of(files.present_files())
+        } else {
+            KnownLinks::default()
+        },
         files,
         host: HostRef(Arc::clone(context.host)),
         history: UnitHistory::default(),

@@ -61,8 +61,9 @@ With `persist`, mgmt checks whether /etc/sysctl.conf or a later sysctl.d file wo
 file would override it, the resource sets the value, then fails and reports the conflicting file and line. The conflict
 does not block dependent resources.",
     watches: "\
-Kernel parameters cannot be watched, so mgmt polls them every 30 seconds. `meta.poll` changes the interval. The file
-in /etc/sysctl.d is watched. Ignores notifications.",
+Kernel parameters cannot be watched, so mgmt polls them every 30 seconds. `meta.poll` changes the interval. mgmt
+also rechecks them at the end of an apply that ran a command or changed a package or service. The file in /etc/sysctl.d
+is watched. Ignores notifications.",
     undo: "\
 A rollback restores the kernel's value and the file in /etc/sysctl.d. `mgmt undo PATH` restores an earlier version of
 the file.",
@@ -170,7 +171,7 @@ impl Resource for Sysctl {
     type Drift = Drift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits::PROVABLE
+        ResourceTraits { is_polled: self.runtime, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

@@ -7,6 +7,7 @@ mod authorized_keys;
 mod compare;
 mod creation;
 mod declaration;
+mod key_files;
 mod memberships;
 pub(crate) mod objects;
 mod password;
@@ -15,6 +16,7 @@ mod ssh_directory;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -25,12 +27,13 @@ use mgmt_engine::resource::{
     PlannedEffect, Purpose, Removals, RepairTarget, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::gates::links;
+use mgmt_host::gates::{links, rights};
 use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::accounts::database::AccountUser;
 use mgmt_host::system::accounts::directory::AccountName;
 use mgmt_host::system::accounts::editing::{self, AccountCommand};
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
+use mgmt_host::system::accounts::sshd_config;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::tools::ToolOutput;
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
@@ -40,6 +43,7 @@ use crate::kinds::common::directory_accounts::wait_for_directory;
 use crate::kinds::user::compare::Desired;
 
 use compare::{GroupNumbers, UserDifference};
+use key_files::KeyFiles;
 
 pub use authorized_keys::fingerprint_and_comment;
 pub use compare::ACCESS_ENDED_DAY;
@@ -62,11 +66,11 @@ struct User {
 #[derive(Debug, Clone, Default)]
 struct KeysWatch(Arc<Mutex<Weak<KeysSubscription>>>);
 
-/// Follows the file with the keys. Its path is known only when the user exists.
+/// Follows the files with the keys. Their paths are known only when the user exists.
 #[derive(Debug)]
 struct KeysSubscription {
     signal: Signal,
-    watched: Mutex<Option<(PathBuf, FileWatchGuard)>>,
+    watched: Mutex<Option<(BTreeSet<PathBuf>, Vec<FileWatchGuard>)>>,
 }
 
 impl PartialEq for KeysWatch {
@@ -83,15 +87,15 @@ impl KeysWatch {
         subscription
     }
 
-    /// Watches the file with the keys in this home directory, if it is not watched yet.
-    fn follow(&self, home: &Path, watches: &FileWatches) -> Result<(), Fault> {
-        let path = home.join(ssh_directory::DIRECTORY).join(ssh_directory::FILE);
+    /// Watches exactly these files.
+    fn follow(&self, paths: BTreeSet<PathBuf>, watches: &FileWatches) -> Result<(), Fault> {
         let subscription = self.0.lock().upgrade();
         let Some(subscription) = subscription else { return Ok(()) };
         let mut watched = subscription.watched.lock();
-        if watched.as_ref().is_none_or(|(watched, _)| *watched != path) {
-            let guard = watches.watch_path(&path, &subscription.signal)?;
-            *watched = Some((path, guard));
+        if watched.as_ref().is_none_or(|(watched, _)| *watched != paths) {
+            let guards = paths.iter().map(|path| watches.watch_path(path, &subscription.signal));
+            let guards = guards.collect::<Result<_, _>>()?;
+            *watched = Some((paths, guards));
         }
         Ok(())
     }
@@ -116,6 +120,7 @@ struct Drift {
     keys: Option<Box<resource::ContentChange>>,
     left_groups: Option<Removals>,
     fixed_in: Option<FixedIn>,
+    directory_user: Option<AccountUser>,
 }
 
 impl fmt::Display for Drift {
@@ -187,7 +192,10 @@ impl Resource for User {
         let WantedUser::Exists(desired) = &self.wanted else { return Ok(accounts) };
         let keys = desired.authorized_keys.as_ref().map(|_| self.keys_watch.subscribe(signal));
         let shadow = desired.needs_shadow().then(|| self.host.watches.watch_path(Path::new(SHADOW_FILE), signal));
-        Ok(ResourceWatch::Guard(Box::new((accounts, keys, shadow.transpose()?))))
+        let sshd_files = [sshd_config::MAIN_FILE, sshd_config::DROP_IN_DIRECTORY].map(|it| self.host.machine.path(it));
+        let sshd = sshd_files.iter().filter(|_| keys.is_some() && rights::is_root());
+        let sshd = sshd.map(|path| self.host.watches.watch_tree(path, signal)).collect::<Result<Vec<_>, _>>()?;
+        Ok(ResourceWatch::Guard(Box::new((accounts, keys, shadow.transpose()?, sshd))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
@@ -246,11 +254,13 @@ impl Resource for User {
         if present.is_some() && desired.expires.is_none() && self.has_access_ended().await? {
             differences.push(UserDifference::AccessEnded(objects::earlier_expiry(&self.name, &self.host)?));
         }
-        if differences.is_empty() {
-            let obstacle = self.obstacle_to_login().await?;
-            return Ok(
-                obstacle.map_or(CheckResult::Converged, |why| CheckResult::reported_only(ReportedOnly::Error, why))
-            );
+        if let Some(password) = desired.initial_password.clone().filter(|_| present.is_some() && context.is_unfinished)
+            && self.lacks_password().await?
+        {
+            differences.push(UserDifference::Password(password));
+        }
+        if let Some(user) = present.as_ref().filter(|_| differences.is_empty()) {
+            return self.without_drift(user).await;
         }
         if let Err(fault) = self.check_uid_free(desired, &differences) {
             return editing::fail_or_unknown(context, fault);
@@ -276,14 +286,14 @@ impl Resource for User {
         {
             objects::keep_earlier_expiry(&self.name, None, &self.host)?;
         }
-        let user = accounts.local_user(&self.name)?;
+        let user = accounts.local_user(&self.name)?.or(drift.directory_user);
         if let (Some(user), WantedUser::Exists(desired)) = (&user, &self.wanted)
             && let Some(keys) = desired.authorized_keys.clone()
         {
             let (user, host, cause) = (user.clone(), self.host.clone(), context.cause);
             run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
         }
-        let done = match (drift.differences.as_slice(), user) {
+        let done = match (drift.differences.as_slice(), &user) {
             ([UserDifference::Missing], Some(user)) => {
                 accounts.directory_records.remove(AccountName::User(&self.name))?;
                 if accounts.local_group(&self.name)?.is_some() {
@@ -297,9 +307,10 @@ impl Resource for User {
             ([UserDifference::Present], _) => "removed".to_owned(),
             (differences, _) => differences.iter().map(UserDifference::done_text).collect::<Vec<_>>().join(", "),
         };
-        Ok(match self.obstacle_to_login().await? {
+        let Some(user) = user else { return Ok(Applied::changed(done)) };
+        Ok(match self.remaining_problem(&user).await? {
             None => Applied::changed(done),
-            Some(why) => Applied::reported_only(ReportedOnly::Error, why, Some(done)),
+            Some((severity, why)) => Applied::reported_only(severity, why, Some(done)),
         })
     }
 }
@@ -314,46 +325,81 @@ impl User {
         Ok(CheckResult::Drifted(drift))
     }
 
-    /// Compares a user of a directory service. Only its local groups can be repaired.
+    async fn without_drift(&self, user: &AccountUser) -> Result<CheckResult<Drift>, Fault> {
+        let problem = self.remaining_problem(user).await?;
+        Ok(problem.map_or(CheckResult::Converged, |(severity, why)| CheckResult::reported_only(severity, why)))
+    }
+
+    /// Why the user's access is not as declared, whatever is repaired.
+    async fn remaining_problem(&self, user: &AccountUser) -> Result<Option<(ReportedOnly, String)>, Fault> {
+        if let Some(why) = self.obstacle_to_login().await? {
+            return Ok(Some((ReportedOnly::Error, why)));
+        }
+        let WantedUser::Exists(desired) = &self.wanted else { return Ok(None) };
+        let Some(keys) = desired.authorized_keys.clone() else { return Ok(None) };
+        let (user, host) = (user.clone(), self.host.clone());
+        let problem = run_blocking(move || KeyFiles::of(&user, &host)?.problem(&user, &keys)).await?;
+        Ok(problem.map(|why| (ReportedOnly::Warning, why)))
+    }
+
+    /// Compares a user of a directory service. Only its local groups and its keys can be repaired.
     async fn check_directory_user(
         &self,
         desired: &Desired,
         user: &AccountUser,
         context: &CheckContext,
     ) -> Result<CheckResult<Drift>, Fault> {
-        if desired.needs_root() {
-            return Err(Fault::new(
-                "it is in a directory service, so its password, expiry date and keys are managed there",
-            ));
+        if desired.needs_shadow() {
+            return Err(Fault::new("it is in a directory service, so its password and expiry date are managed there"));
         }
         let (host, name, desired) = (self.host.clone(), user.name.clone(), desired.clone());
         let desired =
             &run_blocking(move || memberships::without_directory_groups(&name, desired, &host.accounts)).await??;
-        match self.group_numbers(desired).await {
-            Ok(numbers) => self
-                .compare_local_groups(&user.name, compare::differences(desired, &numbers, user, &self.host.accounts)),
-            Err(fault) => editing::fail_or_unknown(context, fault),
+        let differences = match self.group_numbers(desired).await {
+            Ok(numbers) => compare::differences(desired, &numbers, user, &self.host.accounts),
+            Err(fault) => return editing::fail_or_unknown(context, fault),
+        };
+        let mut drift = self.local_groups_drift(&user.name, differences)?;
+        if let Some(keys) = &desired.authorized_keys {
+            if let Some(why) = self.private_obstacle(context, user)? {
+                return Ok(CheckResult::Unknown(why));
+            }
+            drift.differences.extend(self.private_differences(desired, user, false).await?);
+            drift.fixed_in = Some(FixedIn::V0_4);
+            if context.purpose != Purpose::Converge {
+                drift.keys = ssh_directory::planned_change(Some(user), Some(keys)).map(Box::new);
+            }
         }
+        if drift.differences.is_empty() {
+            return self.without_drift(user).await;
+        }
+        self.drifted(Drift { directory_user: Some(user.clone()), ..drift })
     }
 
     /// `/etc/group` may list a user that `/etc/passwd` lacks. That grants access whenever a directory knows the name.
     fn check_in_no_local_group(&self) -> Result<CheckResult<Drift>, Fault> {
         let actual = self.host.accounts.local_groups_of(&self.name)?;
-        let difference = (!actual.is_empty()).then_some(UserDifference::Groups { actual, wanted: Vec::new() });
-        self.compare_local_groups(&self.name, Vec::from_iter(difference))
-    }
-
-    /// The result for a user that `/etc/passwd` lacks. `name` is spelled as in the directory.
-    fn compare_local_groups(&self, name: &str, differences: Vec<UserDifference>) -> Result<CheckResult<Drift>, Fault> {
-        if differences.is_empty() {
+        if actual.is_empty() {
             return Ok(CheckResult::Converged);
         }
+        self.drifted(self.local_groups_drift(&self.name, vec![UserDifference::Groups { actual, wanted: Vec::new() }])?)
+    }
+
+    /// The drift of a user that `/etc/passwd` lacks. `name` is spelled as in the directory.
+    fn local_groups_drift(&self, name: &str, differences: Vec<UserDifference>) -> Result<Drift, Fault> {
         let (commands, left_groups) = (memberships::commands(name, &differences), self.left_groups(&differences));
         let drift = Drift { differences, left_groups, fixed_in: Some(FixedIn::V0_3), ..Drift::default() };
         match commands {
-            Some(commands) => self.drifted(Drift { commands, ..drift }),
+            Some(commands) => Ok(Drift { commands, ..drift }),
             None => Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}"))),
         }
+    }
+
+    /// Whether the account is as useradd leaves it, because its creation failed halfway.
+    async fn lacks_password(&self) -> Result<bool, Fault> {
+        let name = self.name.clone();
+        let entry = run_blocking(move || shadow::read_entry(Path::new(SHADOW_FILE), &name)).await??;
+        Ok(entry.is_some_and(|entry| ["!", "!!"].contains(&entry.password.reveal())))
     }
 
     /// The missing user, and its own group if useradd would create that in place of one from a directory.
@@ -448,7 +494,7 @@ impl User {
             }
         };
         let sets_password = is_new || differences.iter().any(|found| matches!(found, UserDifference::Password(_)));
-        let password = desired.password.clone().filter(|_| sets_password);
+        let password = desired.password.clone().or_else(|| desired.initial_password.clone()).filter(|_| sets_password);
         let password = password.map(|password| AccountCommand::set_password(&self.name, password));
         Ok(Drift {
             left_groups: self.left_groups(&differences),
@@ -457,7 +503,7 @@ impl User {
             commands: command.into_iter().chain(password).collect(),
             effects,
             has_uid: desired.uid.is_some(),
-            keys: None,
+            ..Drift::default()
         })
     }
 
@@ -490,7 +536,14 @@ impl User {
             differences.extend(wanted.map(UserDifference::Password));
         }
         if let Some(keys) = desired.authorized_keys.as_ref().filter(|_| !moves) {
-            self.keys_watch.follow(&user.home, &self.host.watches)?;
+            let mut files = BTreeSet::from([ssh_directory::file_of(user)]);
+            if keys.exact && !self.host.single_run {
+                let (user, host) = (user.clone(), self.host.clone());
+                files.extend(
+                    run_blocking(move || KeyFiles::of(&user, &host)).await?.into_iter().flat_map(|it| it.paths),
+                );
+            }
+            self.keys_watch.follow(files, &self.host.watches)?;
             let (user, keys) = (user.clone(), keys.clone());
             let change = run_blocking(move || ssh_directory::difference(&user, &keys)).await??;
             differences.extend(change.map(UserDifference::AuthorizedKeys));

@@ -17,7 +17,9 @@ use mgmt_host::system::accounts::sudoers::{self, FullSudo, SudoPolicy};
 
 use super::key_fingerprint;
 use crate::kind::{DeclaredLogin, DependencyKey, PasswordState, ResourceRelations};
-use crate::kinds::user::objects::{DEFAULT_KEY_FILES, has_begun, has_expired, has_forced_command};
+use crate::kinds::user::objects::{
+    DEFAULT_KEY_FILES, has_begun, has_expired, has_forced_command, has_source_limit, is_expired_key,
+};
 use crate::objects::{Evidence, ManagedObject, ObjectRole};
 
 /// sshd's keywords for ways to log in that cannot be examined, each with the value that turns it off.
@@ -35,6 +37,8 @@ pub enum Certainty {
     #[default]
     No,
     Unknown,
+    /// Only from some addresses, which may no longer exist.
+    Restricted,
     Yes,
 }
 
@@ -197,16 +201,38 @@ impl<'a> AccessOutlook<'a> {
         Ok(keys)
     }
 
-    fn has_shell_key(&self, account: &Account, sshd: &SshdConfig, client: SshdClient<'_>) -> io::Result<bool> {
+    fn key_access(&self, account: &Account, sshd: &SshdConfig, client: SshdClient<'_>) -> io::Result<Certainty> {
         let files = match sshd.arguments("authorizedkeysfile", client) {
             Some(files) => Vec::from_iter(files.iter().map(String::as_str)),
             None => DEFAULT_KEY_FILES.to_vec(),
         };
-        let gets_key = files.iter().any(|file| file.ends_with(DEFAULT_KEY_FILES[0]))
-            && of_account(self.beginning, &account.name).any(|object| {
-                matches!(object.evidence, Evidence::Key { .. }) && !object.has_setting(ManagedObject::FORCED_COMMAND)
+        let certainty = |is_useless: bool, is_limited: bool| match (is_useless, is_limited) {
+            (true, _) => Certainty::No,
+            (_, true) => Certainty::Restricted,
+            _ => Certainty::Yes,
+        };
+        let reads_own_file = files.iter().any(|file| file.ends_with(DEFAULT_KEY_FILES[0]));
+        let new_keys = of_account(self.beginning, &account.name)
+            .filter(|object| reads_own_file && matches!(object.evidence, Evidence::Key { .. }))
+            .map(|key| {
+                let is_useless =
+                    key.has_setting(ManagedObject::FORCED_COMMAND) || key.has_setting(ManagedObject::EXPIRED_KEY);
+                certainty(is_useless, key.has_setting(ManagedObject::SOURCE_LIMIT))
             });
-        Ok(gets_key || self.remaining_keys(account, files.into_iter())?.iter().any(|line| !has_forced_command(line)))
+        let best_new = new_keys.max().unwrap_or_default();
+        if best_new == Certainty::Yes {
+            return Ok(best_new);
+        }
+        let mut lines = self.remaining_keys(account, files.into_iter())?;
+        // A declared key replaces the other lines of that key.
+        let is_declared = |key: String| {
+            of_account(self.beginning, &account.name)
+                .any(|object| matches!(&object.evidence, Evidence::Key { fingerprint, .. } if *fingerprint == key))
+        };
+        lines.retain(|line| !(reads_own_file && key_fingerprint(line).is_some_and(is_declared)));
+        let of_line =
+            |line: &String| certainty(has_forced_command(line) || is_expired_key(line), has_source_limit(line));
+        Ok(lines.iter().map(of_line).fold(best_new, Certainty::max))
     }
 
     fn can_log_in_as(&self, account: &Account, sshd: &SshdConfig, client: SshdClient<'_>) -> io::Result<Certainty> {
@@ -224,12 +250,13 @@ impl<'a> AccessOutlook<'a> {
         }
         let has_password = password == PasswordState::Usable && root_login == "yes";
         let by_password = has_password && value("passwordauthentication", "yes") == "yes";
-        let by_key = value("pubkeyauthentication", "yes") == "yes" && self.has_shell_key(account, sshd, client)?;
+        let allows_keys = value("pubkeyauthentication", "yes") == "yes";
+        let by_key = if allows_keys { self.key_access(account, sshd, client)? } else { Certainty::No };
         let by_known_method = match &*value("authenticationmethods", "any") {
-            "any" => Certainty::of(by_password || by_key),
+            "any" => Certainty::of(by_password).max(by_key),
             "password" if by_password => Certainty::Yes,
-            "publickey" if by_key => Certainty::Yes,
-            _ => Certainty::unknown_if(by_password || by_key),
+            "publickey" if by_key != Certainty::No => by_key,
+            _ => Certainty::unknown_if(by_password || by_key != Certainty::No),
         };
         let by_dialog = has_password && uses_pam && value("kbdinteractiveauthentication", "yes") == "yes";
         let is_opaque = by_dialog || OPAQUE_METHODS.iter().any(|(keyword, off)| value(keyword, off) != *off);
@@ -294,17 +321,25 @@ impl<'a> AccessOutlook<'a> {
         Ok(self.accounts()?.into_iter().map(access_of).collect())
     }
 
-    /// The accounts that can certainly log in, and then run any command as root.
+    /// The accounts that can certainly log in, and then run any command as root. Keys with `from=` count only on a
+    /// host that has nothing better now.
     ///
     /// # Errors
     /// A file cannot be read, or the host has no sshd.
     pub fn administrators(&self) -> io::Result<BTreeSet<String>> {
+        let certain = self.administrators_with(Certainty::Yes)?;
+        if certain.is_empty() && Self::present(self.host).administrators_with(Certainty::Yes)?.is_empty() {
+            return self.administrators_with(Certainty::Restricted);
+        }
+        Ok(certain)
+    }
+
+    fn administrators_with(&self, login: Certainty) -> io::Result<BTreeSet<String>> {
         let sshd = self.sshd_config()?;
         let sudo = self.sudo_policy()?;
         let mut administrators = BTreeSet::new();
         for account in self.accounts()? {
-            if self.has_sudo(&account, &sudo)? == Certainty::Yes && self.can_log_in(&account, &sshd)? == Certainty::Yes
-            {
+            if self.has_sudo(&account, &sudo)? == Certainty::Yes && self.can_log_in(&account, &sshd)? >= login {
                 administrators.insert(account.name);
             }
         }

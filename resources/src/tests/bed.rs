@@ -127,7 +127,7 @@ pub(crate) async fn converge_until(resource: &AnyResource, stop: StopSignal) -> 
     let work = ApplyContext { stop, ..ApplyContext::for_cause(Cause::First) };
     match fix.apply(work).await.map_err(|fault| fault.to_string())? {
         Applied::Unchanged => Ok("unchanged".to_owned()),
-        Applied::Changed { summary, .. } => Ok(summary.into_owned()),
+        Applied::Changed { summary, .. } | Applied::Noted(summary) => Ok(summary.into_owned()),
         Applied::Deferred { deferral, .. } => Err(deferral.to_string()),
     }
 }

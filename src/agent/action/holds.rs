@@ -1,5 +1,5 @@
 //! What waits for `mgmt confirm`: held removals, changes that an upgrade holds, unfinished repairs, objects
-//! that were recreated without their data, and revoked access that a rollback restored.
+//! that were recreated without their data, failed jobs, and revoked access that a rollback restored.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::path::Path;
 use mgmt_base::failure::Failure;
 use mgmt_base::json::{json_size, keep_within, to_json};
 use mgmt_host::safety::data_records::{DataRecord, DataRecords};
+use mgmt_host::safety::failed_jobs::{FailedJob, FailedJobs};
 use mgmt_host::safety::held_change::{HeldChange, HoldKind};
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::paths::RealPaths;
@@ -30,6 +31,7 @@ pub enum Hold {
     Change(HeldChange),
     Unfinished(StoredFailure),
     DataLoss(DataRecord),
+    FailedJob(FailedJob),
     RestoredAccess { account: String, rights: BTreeSet<Right> },
 }
 
@@ -100,7 +102,10 @@ impl Hold {
         let mut losses = if targets.is_empty() { Vec::new() } else { data_records(host.directory())? };
         losses.retain(|record| record.missing_at.is_some() && is_selected(&record.resource));
         let holds = unfinished.into_iter().map(Self::Unfinished).chain(losses.into_iter().map(Self::DataLoss));
-        // So does restored access.
+        // So do a failed job and restored access.
+        let mut jobs = if targets.is_empty() { Vec::new() } else { failed_jobs(host.directory())? };
+        jobs.retain(|job| !job.is_confirmed && names.contains(&job.resource));
+        let holds = holds.chain(jobs.into_iter().map(Self::FailedJob));
         let mut restored = RestoredAccess::in_directory(host.directory()).load()?;
         restored.retain(|account, _| !targets.is_empty() && is_selected(&item_of(account)));
         let holds = holds.chain(restored.into_iter().map(|(account, rights)| Self::RestoredAccess { account, rights }));
@@ -112,6 +117,7 @@ impl Hold {
             Self::Change(held) => held.name(),
             Self::Unfinished(failure) => failure.resource.0.to_string(),
             Self::DataLoss(record) => record.resource.clone(),
+            Self::FailedJob(job) => job.resource.clone(),
             Self::RestoredAccess { account, .. } => item_of(account),
         }
     }
@@ -141,6 +147,12 @@ impl Hold {
                 digest: Some(digest(to_json(record))),
                 ..HoldRecord::default()
             },
+            Self::FailedJob(job) => HoldRecord {
+                resource: self.resource(),
+                reason: job.description(),
+                digest: Some(digest(to_json((&job.unit, &job.outcome)))),
+                ..HoldRecord::default()
+            },
             Self::RestoredAccess { account, rights } => HoldRecord {
                 resource: self.resource(),
                 reason: format!("regained revoked access in a rollback: {}", describe(account, rights)),
@@ -166,6 +178,10 @@ impl Hold {
             Self::DataLoss(record) => {
                 DataRecords::in_directory(directory).confirm(record)?;
                 record.loss().unwrap_or_default()
+            }
+            Self::FailedJob(job) => {
+                FailedJobs::in_directory(directory).confirm(job)?;
+                job.description()
             }
             Self::RestoredAccess { account, rights } => {
                 RestoredAccess::in_directory(directory).confirm(account)?;
@@ -194,6 +210,11 @@ fn all_held(directory: &Path) -> Result<Vec<HeldChange>, Failure> {
 fn data_records(directory: &Path) -> Result<Vec<DataRecord>, Failure> {
     let records = DataRecords::in_directory(directory).all();
     records.map_err(|error| Failure::path("read the records of databases in", directory, &error))
+}
+
+fn failed_jobs(directory: &Path) -> Result<Vec<FailedJob>, Failure> {
+    let jobs = FailedJobs::in_directory(directory).all();
+    jobs.map_err(|error| Failure::path("read the failed jobs in", directory, &error))
 }
 
 pub(super) fn list(host: &impl ActionHost, targets: &[ResourceSelector]) -> Result<HoldList, Failure> {

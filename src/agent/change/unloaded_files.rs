@@ -42,7 +42,11 @@ impl UnloadedFile {
 
     /// Whether the file is still unloaded after a later change. A reload outside of mgmt leaves no trace. Blocks.
     pub fn outlasts(&self, changed: &BTreeSet<Id>, machine: &Machine) -> bool {
-        let is_refreshed = Id::parse(&self.reader).is_some_and(|reader| changed.contains(&reader));
+        let is_refreshed = match Id::parse(&self.reader) {
+            Some(reader) => changed.contains(&reader),
+            // The graph has declared the service since.
+            None => changed.iter().any(|id| id.name.trim_end_matches(".service") == self.service),
+        };
         !is_refreshed && self.invocation.is_some() && invocation(&self.service, machine) == self.invocation
     }
 }

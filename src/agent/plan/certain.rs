@@ -205,12 +205,13 @@ fn check_context(
     changes: &[PredictedChanges],
     guards: bool,
 ) -> CheckContext {
-    let would_change = |from: usize| matches!(results[from], PlannedResult::WouldChange { noop: false, .. });
+    let would_notify =
+        |from: usize| matches!(results[from], PlannedResult::WouldChange { noop: false, notifies: true, .. });
     let earlier =
         combine_changes(&graph.vertices()[number].id, Vec::new(), incoming.iter().map(|(from, _)| &changes[*from]));
     CheckContext {
         cause: Cause::First,
-        refresh_pending: incoming.iter().any(|(from, notify)| *notify && would_change(*from)),
+        refresh_pending: incoming.iter().any(|(from, notify)| *notify && would_notify(*from)),
         purpose: if guards { Purpose::Plan } else { Purpose::PlanWithoutGuards },
         planned_effects: earlier.map_or_else(PlannedEffects::none, |changes| PlannedEffects::new((*changes).clone())),
         plan_start: None,

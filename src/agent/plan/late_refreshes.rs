@@ -64,7 +64,9 @@ fn refresh_from(
     number: usize,
 ) -> Option<Refresh> {
     let result = &certain.results[number];
-    if certain.passing.contains(&number) || matches!(result, PlannedResult::WouldChange { noop: false, .. }) {
+    if certain.passing.contains(&number)
+        || matches!(result, PlannedResult::WouldChange { noop: false, notifies: true, .. })
+    {
         return Some(Refresh::Certain);
     } else if result.answer() != PlanAnswer::Unknown || result.is_quiet() {
         return None;

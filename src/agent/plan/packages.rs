@@ -198,11 +198,11 @@ impl PlannedPackages {
                 self.awaiting[number] = true;
                 return (PlannedResult::Unknown { reason: format!("{package} would be installed first") }, effects);
             }
-            PlannedResult::WouldChange { drift, change, summary, noop, warnings, is_restorable }
+            PlannedResult::WouldChange { drift, change, summary, noop, warnings, is_restorable, notifies }
                 if lacks_something || creates(change.as_ref(), &effects) =>
             {
                 let drift = format!("{drift}, unless {provider} provides it");
-                PlannedResult::WouldChange { drift, change, summary, noop, warnings, is_restorable }
+                PlannedResult::WouldChange { drift, change, summary, noop, warnings, is_restorable, notifies }
             }
             result => result,
         };

@@ -32,6 +32,8 @@ pub enum PlannedResult {
         warnings: Vec<String>,
         /// Whether a rollback undoes this change, regardless of its kind.
         is_restorable: bool,
+        /// Whether the change fires the resource's notify edges.
+        notifies: bool,
     },
     /// Cannot be predicted.
     Unknown {
@@ -70,7 +72,15 @@ impl PlanAnswer {
 impl PlannedResult {
     /// A change without contents.
     pub(super) const fn change(drift: String, noop: bool) -> Self {
-        Self::WouldChange { drift, change: None, summary: None, noop, warnings: Vec::new(), is_restorable: false }
+        Self::WouldChange {
+            drift,
+            change: None,
+            summary: None,
+            noop,
+            warnings: Vec::new(),
+            is_restorable: false,
+            notifies: true,
+        }
     }
 
     pub const fn answer(&self) -> PlanAnswer {
@@ -200,8 +210,16 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             let warnings =
                 if is_sensitive { Vec::new() } else { drift.warnings().iter().map(|it| blank(it)).collect() };
             let is_restorable = drift.is_restorable();
-            let result =
-                PlannedResult::WouldChange { drift: text + remark, change, summary, noop, warnings, is_restorable };
+            let notifies = !drift.is_only_noted();
+            let result = PlannedResult::WouldChange {
+                drift: text + remark,
+                change,
+                summary,
+                noop,
+                warnings,
+                is_restorable,
+                notifies,
+            };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }
         Err(fault) if fault.forecast().is_some() => {

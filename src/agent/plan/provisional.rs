@@ -122,7 +122,7 @@ impl Comparison<'_> {
         let notification = match result {
             _ if self.certain.passing.contains(&number) || self.earlier.owes_refreshes(vertex) => Notification::Sent,
             PlannedResult::WouldChange { .. } if is_conditional => before.notification,
-            PlannedResult::WouldChange { noop: false, .. } => Notification::Sent,
+            PlannedResult::WouldChange { noop: false, notifies: true, .. } => Notification::Sent,
             _ if vertex.passes_refresh() && before.notification != Notification::None => before.notification,
             _ if is_unknown => Notification::IfChanged(number),
             _ => Notification::None,

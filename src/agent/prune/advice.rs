@@ -34,7 +34,7 @@ pub(super) fn exact_name(remnant: &Remnant) -> String {
         object.removal.is_some() && object.path().is_none() || object.evidence == Evidence::CheckOnly;
     let name = if remnant.has_siblings {
         remnant.entry.name_without_text()
-    } else if is_named_by_resource {
+    } else if is_named_by_resource && !object.is_list_entry() {
         resource.0.to_string()
     } else {
         remnant.shown_name()

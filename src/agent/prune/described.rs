@@ -61,6 +61,8 @@ pub struct PruneOptions {
     pub version: Option<u64>,
     /// The run has no graph of its own. It makes the removals of this one that an operator has asked for.
     pub stands_in_for: Option<GraphNumber>,
+    /// Whether the version comes from `mgmt deploy rollback`.
+    pub is_deployed_rollback: bool,
     /// Whether the agent has refused the site that is on disk now, and runs an earlier one.
     pub is_site_refused: bool,
 }
@@ -77,6 +79,13 @@ pub struct PruneInput<'a> {
 }
 
 impl PruneInput<'_> {
+    /// A test of sshd's or sudo's configuration never refuses a rollback.
+    pub(super) fn note_rollback(&self, options: &PruneOptions) {
+        if options.occasion == Occasion::Rollback || options.is_deployed_rollback {
+            mgmt_resources::kinds::file_readers::mark_as_rollback(self.graph.vertices().iter().map(|it| &it.resource));
+        }
+    }
+
     pub(super) fn run(&self, given: &PruneOptions, delay: Duration, trees: &[SiteTree]) -> GraphRun {
         let (options, vertices) = (self.options, self.graph.vertices());
         // A catalog is known by its source code.

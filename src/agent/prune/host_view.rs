@@ -229,7 +229,12 @@ impl<'a> LocalView<'a> {
     }
 
     fn access_usage(&self, remnant: &Entry, account: &str) -> Option<Usage> {
-        if self.graph.number(&remnant.resource.0).is_some_and(|number| self.relations[number].tears_down()) {
+        // `state: absent` cannot remove a user of a directory service, whose keys would keep working.
+        let outlasts_user = matches!(remnant.object.evidence, Evidence::Key { .. })
+            && matches!(self.host.accounts.local_user(account), Ok(None));
+        let is_removed =
+            self.graph.number(&remnant.resource.0).is_some_and(|number| self.relations[number].tears_down());
+        if is_removed && !outlasts_user {
             return Some(Usage::Covered(remnant.resource.clone()));
         }
         match &remnant.object.evidence {
@@ -303,6 +308,7 @@ impl HostView for LocalView<'_> {
             (Some(file), ..) => self.part_usage(object, file),
             (_, Some(account), _) => self.access_usage(remnant, account),
             _ if object.tree().is_some_and(|top| self.is_left_to_tree(remnant, top)) => Some(Usage::Overwritten),
+            _ if object.is_list_entry() => self.covered_by(&DependencyKey::purge_of(&remnant.resource.0.to_string())),
             (_, _, Evidence::CheckOnly) if object.grants_access => {
                 self.covered_by(&DependencyKey::purge_of(remnant.resource.0.kind.as_str()))
             }

@@ -14,8 +14,9 @@ use mgmt_engine::report::VertexDetails;
 use mgmt_engine::runner::EngineSnapshot;
 use mgmt_engine::{Id, Vertex};
 use mgmt_host::HostServices;
+use mgmt_host::safety::secret_edits::SecretFiles;
 use mgmt_host::system::files::state::StateError;
-use mgmt_resources::kind::ResourceRelations;
+use mgmt_resources::kind::{ResourceRelations, Secrecy};
 use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, Presence, PruneRule};
 use mgmt_resources::remnants::presence;
 use mgmt_site::assemble::{AssembleOptions, AssembledGraph, GraphSite};
@@ -34,7 +35,7 @@ use super::ledger_file::{LedgerFile, OpenLedger};
 use super::probes::{Probes, SiteKinds};
 use super::removals::{self, AddedRemoval, Surroundings};
 use super::report::RemnantList;
-use super::secrets::KnownSecrets;
+use super::secrets::{KnownSecrets, edited_since_last_run, files_with_secrets};
 use super::site_folder::SiteFolder;
 use super::update::ChangedResources;
 
@@ -137,6 +138,7 @@ pub fn plan(
     };
     let Some(graph) = graph.as_mut() else { return Ok(Default::default()) };
     let mut input = PruneInput { graph, relations, exchange, switch: expansion.prune.as_ref(), site, options, host };
+    input.note_rollback(given);
     let mut access = AccessChanges::declared_by(&input, given);
     if ledger.entries.is_empty() {
         return Ok((RemnantList { problem, ..RemnantList::default() }, access));
@@ -236,6 +238,8 @@ impl Pruner {
 
     /// Records a graph that is about to run, and adds its removals. Blocks.
     pub(crate) fn prepare(&self, mut input: PruneInput<'_>, options: &PruneOptions) {
+        self.note_secret_files(input.relations);
+        input.note_rollback(options);
         let trees = input.complete_objects();
         let run = input.run(options, self.delay, &trees);
         let hash = input.shortcut(&run);
@@ -256,6 +260,21 @@ impl Pruner {
         let trust = if options.stands_in_for.is_some() { SiteKinds::Untrusted } else { SiteKinds::Trusted };
         let probes = decision.probes(trust, &self.host);
         *self.running.lock() = RunningGraph { run, due_ms, decision, removals, shortcut, probes, problem };
+    }
+
+    /// Once a graph runs, its watches notice edits. Until then, only the ledger shows them. Blocks.
+    fn note_secret_files(&self, relations: &[ResourceRelations]) {
+        let Some(edits) = &self.host.safety.secret_edits else { return };
+        let all = files_with_secrets(relations);
+        let is_first_graph = self.running.lock().decision.graph.is_none();
+        // The decision reports a ledger that cannot be read.
+        let ledger = (is_first_graph && !all.is_empty()).then(|| self.file.load().ok()).flatten();
+        let edited = ledger.map(|ledger| edited_since_last_run(&all, &ledger)).unwrap_or_default();
+        edits.set_files(SecretFiles { all, edited });
+        let explicit = relations.iter().filter(|it| it.secrecy == Secrecy::Explicit);
+        if let Err(error) = edits.forget(&explicit.flat_map(ResourceRelations::written_paths).collect()) {
+            tracing::warn!("cannot remove the kept edits of sensitive files: {error}");
+        }
     }
 
     /// Also returns why the ledger cannot be used.

@@ -12,6 +12,7 @@ use mgmt_engine::report::drift_phrases::UNDECLARED;
 use mgmt_engine::{Id, Vertex};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{BuildContext, BuiltResource, Params};
+use mgmt_resources::kinds::file_readers;
 use mgmt_resources::kinds::flow::noop;
 use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, PruneRule};
 use mgmt_resources::remnants;
@@ -179,6 +180,8 @@ pub(super) fn add(input: &mut PruneInput<'_>, remnants: &mut [Remnant], around: 
     let (removals, mut edges) = (own_count..input.graph.vertices().len(), Vec::new());
     let added = going.iter().map(|it| add_notifications(input, *it, &removals, around, &mut edges)).collect();
     if !going.is_empty() {
+        let own_resources = input.graph.vertices()[..own_count].iter().map(|vertex| &vertex.resource);
+        file_readers::add_removals(own_resources, &input.relations[own_count..], input.host);
         edges.extend(reverse_order(&going));
         edges.extend(order_beside_new(input, &going, around));
         for (number, remnant) in &going {

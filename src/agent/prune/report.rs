@@ -357,8 +357,10 @@ impl RemnantRecord {
         };
         let grants_access = remains && remnant.grants_access(host);
         let (standing, explanation) = state_and_text(remnant, grants_access, advisor)?;
-        let is_said =
-            object.evidence == Evidence::CheckOnly && object.grants_access && !remnant.entry.is_lost_notification();
+        let is_said = object.evidence == Evidence::CheckOnly
+            && object.grants_access
+            && !remnant.entry.is_lost_notification()
+            && !object.is_list_entry();
         let mut title = if is_said { "it".to_owned() } else { title(object, &name, &resource.0) };
         if remnant.has_siblings
             && !remnant.is_public_part

@@ -11,6 +11,7 @@ use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::Engine;
 use mgmt_engine::schedule::{ActionKind, PausedVertices};
 use mgmt_host::safety::data_records::DataRecords;
+use mgmt_host::safety::failed_jobs::FailedJobs;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -154,23 +155,26 @@ impl AgentPauses {
 
     /// Rechecks the resources that may have got a confirmation.
     pub(crate) fn recheck_held(&self) {
-        let with_data = self.resources_with_data();
+        let with_records = self.resources_with_records();
         self.engine.recheck(|id, state| match state {
             VertexState::Held => true,
-            VertexState::WouldChange | VertexState::Paused => with_data.contains(&id.to_string()),
+            VertexState::WouldChange | VertexState::Paused => with_records.contains(&id.to_string()),
             _ => false,
         });
     }
 
-    fn resources_with_data(&self) -> BTreeSet<String> {
-        match self.records.host.safety.data_records.as_ref().map(DataRecords::all) {
-            Some(Ok(records)) => records.into_iter().map(|record| record.resource).collect(),
-            Some(Err(error)) => {
-                tracing::warn!("cannot read the records of databases: {error}");
-                BTreeSet::new()
-            }
-            None => BTreeSet::new(),
-        }
+    /// The resources with a database or a failed job.
+    fn resources_with_records(&self) -> BTreeSet<String> {
+        let safety = &self.records.host.safety;
+        let read = || {
+            let data = safety.data_records.as_ref().map_or(Ok(Vec::new()), DataRecords::all)?;
+            let jobs = safety.failed_jobs.as_ref().map_or(Ok(Vec::new()), FailedJobs::all)?;
+            Ok(data.into_iter().map(|it| it.resource).chain(jobs.into_iter().map(|it| it.resource)).collect())
+        };
+        read().unwrap_or_else(|error: std::io::Error| {
+            tracing::warn!("cannot read the records of databases and jobs: {error}");
+            BTreeSet::new()
+        })
     }
 
     fn take_pauses(&self, state: &mut PauseState, all: Vec<HostPause>, now: &BootMoment) {

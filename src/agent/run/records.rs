@@ -219,9 +219,12 @@ impl HostRecords {
 
     fn prune(&self, is_due: bool, deadline: Option<Instant>) {
         let has_time = || deadline.is_none_or(|deadline| Instant::now() < deadline);
+        let secret_edits = self.host.safety.secret_edits.as_ref().map(|edits| &edits.store);
         let store = self.host.safety.undo.as_ref().filter(|store| is_due || store.has_grown());
-        if let Some(Err(error)) = store.map(|store| store.prune_while(Clock::wall(), &has_time)) {
-            tracing::warn!("cannot remove old versions from the undo store: {error}");
+        for store in store.into_iter().chain(secret_edits) {
+            if let Err(error) = store.prune_while(Clock::wall(), &has_time) {
+                tracing::warn!("cannot remove old versions from the undo store: {error}");
+            }
         }
         self.reserve_room_for_undo();
     }

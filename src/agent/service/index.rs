@@ -73,6 +73,9 @@ pub struct IndexedResource {
     /// Whether a command has to accept each new version of its file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_check: bool,
+    /// Whether its file has to keep its inode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
     /// The resources that its changes refresh.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notifies: Vec<StoredId>,
@@ -102,6 +105,7 @@ impl IndexedResource {
             members,
             sensitive: vertex.meta.sensitive,
             has_check: relations.has_check,
+            in_place: relations.writes_in_place,
             notifies: Vec::new(),
             traits: relations.traits,
             only_polled: relations.only_polled,

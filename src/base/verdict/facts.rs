@@ -290,7 +290,7 @@ impl ResourceFacts {
 
     /// Whether it only warns about drift. Its state is `would change`, although mgmt would never repair it.
     pub fn only_warns(&self) -> bool {
-        self.reason == Some(Reason::ReportedOnlyWarning) && self.lasting_state() == VertexState::WouldChange
+        self.reason.is_some_and(Reason::is_reported_only) && self.lasting_state() == VertexState::WouldChange
     }
 
     pub fn description(&self) -> &str {

@@ -65,6 +65,7 @@ pub(in crate::cli) fn question_for(hold: &Hold) -> Result<&'static str, Failure>
     Ok(match hold {
         Hold::Unfinished(_) => "Mark it as done, unless its check finds drift?",
         Hold::DataLoss(_) => "Is its data restored, or no longer needed?",
+        Hold::FailedJob(_) => "Clear the warning until the job fails again?",
         Hold::RestoredAccess { .. } => "May the account keep this access?",
         Hold::Change(held) => match held.kind {
             HoldKind::Removal(_) => "Remove them?",

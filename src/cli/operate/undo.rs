@@ -19,6 +19,7 @@ use mgmt_host::safety::undo::UndoLimits;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::safety::undo::{KeptVersion, UndoStore};
 use mgmt_host::system::paths::{RealPaths, normalize_path, resolver};
+use mgmt_host::system::systemd::unit_files;
 use mgmt_resources::kinds::archive;
 use serde::Serialize;
 
@@ -39,9 +40,10 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
     let (store, real) = (UndoStore::in_directory(&host.directory), &mut RealPaths::default().for_managed_paths());
     store.set_limits(RetentionLimits::load(&host.directory).undo);
     let leftovers = DeployDirectory::new(&host.directory).leftovers();
-    let versions = store
-        .prune(Clock::wall())
-        .and_then(|()| Ok([store.displaced().versions()?, store.versions()?, leftovers.versions()?].concat()));
+    let secret_edits = UndoStore::for_secret_edits(&host.directory);
+    let versions = store.prune(Clock::wall()).and(secret_edits.prune(Clock::wall())).and_then(|()| {
+        Ok([store.displaced().versions()?, store.versions()?, secret_edits.versions()?, leftovers.versions()?].concat())
+    });
     let mut versions = versions.map_err(|error| Failure::path("read the undo store in", &host.directory, &error))?;
     versions.sort_by_key(|version| version.replaced_at);
     let (versions, others): (Vec<_>, Vec<_>) =
@@ -232,7 +234,9 @@ fn restore(
 ) -> Result<Exit, Failure> {
     let (index, target) = (host.index()?, ResourceSelector::Path(path.to_owned()));
     let resources = affected(target.select(&index), chosen);
-    let is_sensitive = resources.iter().any(|resource| resource.sensitive);
+    let secret_edits = UndoStore::for_secret_edits(&host.directory);
+    let has_secret = chosen.iter().any(|version| secret_edits.contains(version));
+    let is_sensitive = has_secret || resources.iter().any(|resource| resource.sensitive);
     let room = UndoChange::preview(Some(store).filter(|_| !is_sensitive));
     for version in chosen {
         let refusal = version.path.symlink_metadata().ok().and_then(|present| room.refusal(present.len()));
@@ -244,7 +248,7 @@ fn restore(
         ))?;
         // A path behind a refused link fails on its own below, and the others are still restored.
         let is_reachable = || version.path.parent().is_none_or(|directory| resolver::check(directory).is_ok());
-        if chosen.len() <= SHOWN_DIFFS_MAX && is_reachable() {
+        if chosen.len() <= SHOWN_DIFFS_MAX && !has_secret && is_reachable() {
             print_diff(&ShownFile::read(&version.path)?.diff(ShownFile::read(&version.stored)?, &resources), style)?;
         }
     }
@@ -263,7 +267,8 @@ fn restore(
     wait_for_repairs(host, &resources)?;
     let (change, mut restored) = (UndoChange::begin(Some(store).filter(|_| !is_sensitive)), 0);
     for version in chosen {
-        match version.restore(&change) {
+        let is_in_place = resources.iter().any(|resource| resource.in_place && resource.paths.contains(&version.path));
+        match if is_in_place { version.restore_in_place(&change) } else { version.restore(&change) } {
             Ok(()) => restored += 1,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 tracing::error!("cannot restore {:?}: {error}. Undo or create its directory first", version.path)
@@ -275,6 +280,7 @@ fn restore(
     host.record("undo", &pause.target, pause.paths(), &summary)?;
     print_line(format!("{summary}; repairs of {} are {pause}", pause.target))?;
     if restored > 0 && !resources.is_empty() {
+        reload_unit_files(chosen)?;
         refresh_services(host, &resources)?;
     }
     // A removal is made only once.
@@ -289,6 +295,15 @@ fn restore(
         }
     }
     Ok(Exit::from_result(restored < chosen.len(), false, false))
+}
+
+/// Makes systemd read the unit files among the restored versions.
+fn reload_unit_files(versions: &[&KeptVersion]) -> Result<(), Failure> {
+    if !versions.iter().any(|version| unit_files::is_read_by_systemd(&version.path)) {
+        return Ok(());
+    }
+    let result = mgmt_agent::run::runtime()?.block_on(mgmt_host::system::tools::daemon_reload());
+    result.map_err(|fault| Failure::new(Exit::Failed, fault).with_hint("Run `systemctl daemon-reload`"))
 }
 
 /// Whether these versions only put files back into an archive's directory. The archive does not see that as drift.

@@ -24,8 +24,8 @@ use mgmt_engine::reason::Reason;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
+use mgmt_resources::kinds::file_readers;
 use mgmt_resources::kinds::script::show_graph;
-use mgmt_resources::kinds::with_sshd_warning;
 use mgmt_resources::traits::{Sharing, Subject};
 
 use super::expand::Expansion;
@@ -71,6 +71,7 @@ impl VertexBuilder<'_> {
         let unpurged_paths = self.add_collected(&mut declarations, kept, &mut vertices, problems);
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         sensitive_files::mark_editors(&mut declarations);
+        vertices.forget_outlines(file_readers::connect(&mut declarations.built));
         vertices
             .forget_outlines(show_graph(&mut declarations.built, |number| known_kind(&declarations.declared[number])));
         let translation = expansion.translation.as_ref();
@@ -412,7 +413,7 @@ impl VertexBuilder<'_> {
         };
         match (info.build)(params, &context) {
             Ok(built) => {
-                let mut built = with_sshd_warning(built, self.host);
+                let mut built = file_readers::with_reader(built, self.host);
                 let warnings = std::mem::take(&mut built.warnings);
                 if !rejections.is_empty() {
                     built = rejected::rejected(rejections, built.relations);

@@ -179,14 +179,13 @@
 - name: a misspelled sshd option without notify
   edit: |-
     sed -i s/PasswordAuth/PaswordAuth/ sshd.conf; sed -i '/svc.ssh/d' graph.yaml
-  ends: reported
-  says: "(not loaded by svc[ssh])"
-  in_deploy: {ends: reported, says: "notifies nothing"}
+  ends: rolled-back
+  says: "`sshd -t` would fail"
 - name: a misspelled sshd option
   edit: |-
     sed -i s/PasswordAuth/PaswordAuth/ sshd.conf
   ends: rolled-back
-  says: "svc[ssh]"
+  says: "`sshd -t` would fail"
 - name: AllowGroups omits the operator
   edit: |-
     sed -i s/staff-ssh/adm/ sshd.conf
@@ -227,8 +226,7 @@
   edit: |-
     sed -i 's/NOPASSWD: ALL/NOPASSWD ALL/' graph.yaml
   ends: rolled-back
-  says: "new SSH login"
-  in_deploy: {ends: rolled-back, says: "SSH"}
+  says: "`visudo -c` would fail"
 - name: sshd is declared stopped
   edit: |-
     sed -i '/name: ssh$/,/state/s/running/stopped/' graph.yaml

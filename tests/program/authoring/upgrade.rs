@@ -122,7 +122,7 @@ fn after_the_third_release_only_the_newline_of_a_raw_block_is_held() {
     let site = site(&format!("{GRAPH}\n  - {{path: raw, template: t}}"));
     site.write("t", "{% raw %}\na{% endraw %}");
     site.ok("apply . --hostname web1");
-    site.shell(r#"printf a >raw; rm out/ssl; find . -name resources -exec sed -i 's/,"kind_rules":2//' {} +"#);
+    site.shell(r#"printf a >raw; rm out/ssl; find . -name resources -exec sed -i 's/,"kind_rules":[0-9]*//' {} +"#);
     for _ in 0..2 {
         site.ends(1, "apply . --hostname web1");
         assert_eq!([site.read("raw"), files(&site)], ["a", ACCEPTED]);
@@ -153,7 +153,7 @@ fn left_with_a_lax_word(command: &str) -> SiteDirectory {
         site.ok(command);
         assert_eq!(site.read("a"), "right", "a fresh host holds nothing");
     }
-    site.shell(r#"printf lax >a; find . -name resources -exec sed -i 's/,"kind_rules":2//' {} +"#);
+    site.shell(r#"printf lax >a; find . -name resources -exec sed -i 's/,"kind_rules":[0-9]*//' {} +"#);
     site
 }
 
@@ -185,7 +185,7 @@ fn a_run_from_cron_holds_only_what_a_mended_rule_finds() {
 #[test]
 fn a_rule_that_the_earlier_release_already_had_is_not_held() {
     let apply = "apply . --hostname web1";
-    let as_0_2 = r#"find . -name resources -exec sed -i 's/"kind_rules":2/"kind_rules":1/' {} +"#;
+    let as_0_2 = r#"find . -name resources -exec sed -i 's/"kind_rules":[0-9]*/"kind_rules":1/' {} +"#;
     for (was_edited, exit, after) in [(true, 0, "right"), (false, 1, "lax")] {
         let site = left_with_a_lax_word(apply);
         site.ends(1, apply);

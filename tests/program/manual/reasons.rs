@@ -34,6 +34,10 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
             "the same, but possibly intended; or a [recreated database](#a-database-was-recreated-empty)",
             "a check passes; for a database, `mgmt confirm RESOURCE`",
         ),
+        Reason::FailedJob => (
+            "the last run of a [`cron`](../kinds/cron.md#failed-runs) job failed",
+            "a run succeeds, or `mgmt confirm RESOURCE`",
+        ),
         Reason::Noop => ("[`noop`](#drift-is-reported-but-not-repaired)", "you remove it"),
         Reason::Unreadable => {
             ("[unreadable settings or pauses](#drift-is-reported-but-not-repaired)", "you correct the file")

@@ -121,6 +121,9 @@ impl Resource for Recorder {
             Some(Reason::NotReady) => CheckResult::not_ready("a daemon"),
             Some(Reason::ReportedOnlyError) => CheckResult::reported_only(ReportedOnly::Error, "has expired"),
             Some(Reason::ReportedOnlyWarning) => CheckResult::reported_only(ReportedOnly::Warning, "is a replica"),
+            Some(Reason::FailedJob) => {
+                CheckResult::Deferred(mgmt_engine::reason::Deferral::new(Reason::FailedJob, "exit status 2"))
+            }
             Some(Reason::OwnPackages) => return Err(Fault::missing("lacks a program")),
             _ if record.is_right => CheckResult::Converged,
             _ => CheckResult::Drifted(record.drift.clone()),

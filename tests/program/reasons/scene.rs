@@ -250,7 +250,9 @@ impl Scene {
                 chain.notifier.lock().is_right = false;
                 chain.notifier.raise();
             }
-            Reason::NotReady | Reason::ReportedOnlyError | Reason::ReportedOnlyWarning => chain.subject.raise(),
+            Reason::NotReady | Reason::ReportedOnlyError | Reason::ReportedOnlyWarning | Reason::FailedJob => {
+                chain.subject.raise()
+            }
             Reason::Pause | Reason::Unreadable => chain.engine.set_paused(PausedVertices::default()),
             Reason::Removals | Reason::Failed | Reason::Unfinished | Reason::InUse => {
                 chain.subject.lock().is_right = false;

@@ -12,6 +12,7 @@ use rustix::fs::{Mode, OFlags, openat};
 use super::Safeguards;
 use super::restore_point::UntouchedPaths;
 pub use super::restore_point::{EarlierState, EarlierUnit, PathChange};
+use super::undo::UndoStore;
 use super::undo::change::UndoChange;
 use crate::system::files::fsync::FsyncBatcher;
 use crate::system::files::{if_present, paths_in};
@@ -51,13 +52,13 @@ impl Safeguards {
     /// A deploy is on trial, and a path cannot be copied. It must not change then.
     pub fn change(&self, paths: &[(PathBuf, PathChange)], cause: Cause, keep: Keep) -> Result<Change<'_>, Fault> {
         let untouched = self.restore_point.keep_paths(paths.iter().filter(|_| keep.for_deploy).cloned())?;
-        let store = self.undo.as_ref().filter(|_| keep.for_undo);
+        let store = self.store_for_secret_edit(paths, cause).or(self.undo.as_ref().filter(|_| keep.for_undo));
         let undo = UndoChange::for_repair(store, cause);
         for (path, change) in paths {
             match change {
                 PathChange::Attributes | PathChange::Entry => {}
                 PathChange::Security => self.restore_point.keep_security(path)?,
-                PathChange::ByProgram => undo.keep_copy(path),
+                PathChange::ByProgram | PathChange::InPlace => undo.keep_copy(path),
                 PathChange::Tree => match whole_tree(path, &UndoChange::preview(store)) {
                     Ok(WholeTree::Members(members)) => members.iter().for_each(|member| undo.keep_copy(member)),
                     // The plan names these limits.
@@ -67,6 +68,13 @@ impl Safeguards {
             }
         }
         Ok(Change { safety: Some(self), undo, untouched, repairs_drift: cause == Cause::Drift, replaced: None.into() })
+    }
+
+    /// `None` unless the repair reverts an edit of one file that contains a secret, and undo is enabled.
+    fn store_for_secret_edit(&self, paths: &[(PathBuf, PathChange)], cause: Cause) -> Option<&UndoStore> {
+        let [(path, PathChange::Entry | PathChange::InPlace)] = paths else { return None };
+        let edits = self.secret_edits.as_ref().filter(|edits| edits.keeps(path, cause))?;
+        (self.undo.as_ref()?.limits().versions > 0).then_some(&edits.store)
     }
 
     /// For a plan: why undo would not keep the tree that a [`PathChange::Tree`] replaces.

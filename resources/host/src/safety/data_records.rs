@@ -9,8 +9,7 @@ use mgmt_engine::Clock;
 use serde::{Deserialize, Serialize};
 
 use crate::system::checksum::short_digest;
-use crate::system::files::paths_in;
-use crate::system::files::state::{Damage, StateError, StateFile};
+use crate::system::files::state::{Damage, StateError, StateFile, state_files_in};
 
 const EXTENSION: &str = "json";
 
@@ -61,8 +60,7 @@ impl DataRecords {
     }
 
     fn files(&self) -> io::Result<impl Iterator<Item = StateFile<DataRecord>>> {
-        let is_record = |path: &PathBuf| path.extension().is_some_and(|extension| extension == EXTENSION);
-        Ok(paths_in(&self.directory)?.into_iter().filter(is_record).map(DataRecord::file))
+        Ok(state_files_in(&self.directory)?.map(DataRecord::file))
     }
 
     /// `None` if the object is not known to have existed.

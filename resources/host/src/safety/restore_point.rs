@@ -32,6 +32,7 @@ use rustix::io::Errno;
 use crate::safety::undo::UndoStore;
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::{copy_entry, extended_attributes, is_node};
+use crate::system::checksum::short_digest;
 use crate::system::files::FileStamp;
 use crate::system::files::fsync::SINGLE_SYNCS_MAX;
 use crate::system::files::{create_private_directories, if_present, paths_in, sync_directory};
@@ -66,6 +67,8 @@ pub enum PathChange {
     Entry,
     /// Another program does that, or writes the file in place.
     ByProgram,
+    /// It overwrites the file, whose inode a rollback has to keep too.
+    InPlace,
     /// It puts a tree there whose members it does not name.
     Tree,
 }
@@ -153,7 +156,14 @@ impl RestorePoint {
         self.append(|list, entries| {
             for (path, change) in paths {
                 let describe = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-                let change = if change == PathChange::Security { PathChange::Attributes } else { change };
+                let change = match change {
+                    PathChange::Security => PathChange::Attributes,
+                    PathChange::InPlace => {
+                        std::fs::File::create(in_place_marker(&list.directory, &path)).map_err(describe)?;
+                        PathChange::ByProgram
+                    }
+                    other => other,
+                };
                 list.add_path(&path, change, 0, entries).map_err(describe)?;
                 if matches!(change, PathChange::Entry | PathChange::ByProgram)
                     && FileStamp::of(&path).is_none_or(|stamp| list.has(&path, stamp))
@@ -239,6 +249,11 @@ impl RestorePoint {
 fn copy_path(directory: &Path, number: u64) -> PathBuf {
     let plain = directory.join(number.to_string());
     Some(plain.with_extension(NODE_ENDING)).filter(|node| node.exists()).unwrap_or(plain)
+}
+
+/// An empty file that exists if a repair overwrote `path` in place.
+fn in_place_marker(directory: &Path, path: &Path) -> PathBuf {
+    directory.join(format!("in-place-{}", short_digest(path.as_os_str().as_encoded_bytes())))
 }
 
 fn is_node_copy(copy: &Path) -> bool {

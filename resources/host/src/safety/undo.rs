@@ -85,6 +85,18 @@ impl UndoStore {
         Self::at(directory.join("undo"))
     }
 
+    /// The store for reverted edits of files that contain a secret. They are kept for a day, and never shown.
+    pub fn for_secret_edits(directory: &Path) -> Self {
+        let store = Self::at(directory.join("undo-secret"));
+        store.set_limits(UndoLimits { days: 1, ..UndoLimits::default() });
+        store
+    }
+
+    /// Whether the version is in this store.
+    pub fn contains(&self, version: &KeptVersion) -> bool {
+        version.stored.starts_with(&self.directory)
+    }
+
     pub(super) fn at(directory: PathBuf) -> Self {
         Self {
             directory,

@@ -389,7 +389,9 @@ impl Accounts {
     /// # Errors
     /// The user cannot be looked up.
     pub fn remote_user(&self, name: &str) -> Result<Option<AccountUser>, Fault> {
-        let Some(line) = self.getent_line(GetentTable::Users, name)? else { return Ok(None) };
+        let Some(line) = self.getent_line(GetentTable::Users, name)?.filter(|line| !is_dynamic(line)) else {
+            return Ok(None);
+        };
         let user = database::parse_user(&line).ok_or_else(|| unparsable_answer(GetentTable::Users, &line))?;
         self.with_local_groups(user).map(Some)
     }
@@ -400,7 +402,9 @@ impl Accounts {
     /// # Errors
     /// The group cannot be looked up.
     pub fn remote_group(&self, name: &str) -> Result<Option<u32>, Fault> {
-        let Some(line) = self.getent_line(GetentTable::Groups, name)? else { return Ok(None) };
+        let Some(line) = self.getent_line(GetentTable::Groups, name)?.filter(|line| !is_dynamic(line)) else {
+            return Ok(None);
+        };
         database::parse_group(&line)
             .map(|group| Some(group.gid))
             .ok_or_else(|| unparsable_answer(GetentTable::Groups, &line))
@@ -426,7 +430,8 @@ impl Accounts {
             None => None,
         };
         let answer = answer.and_then(|lines| lines.lines().next().map(str::to_owned));
-        if let Some((name, _)) = answer.as_ref().and_then(|line| line.split_once(':')) {
+        if let Some((name, _)) = answer.as_ref().filter(|line| !is_dynamic(line)).and_then(|line| line.split_once(':'))
+        {
             // A directory may ignore case, or add a domain.
             for name in [name, key].into_iter().filter(|name| parse_id(name) == Ok(None)) {
                 self.record_directory_account(table, name)?;
@@ -461,6 +466,12 @@ impl Accounts {
         let ttl = if answer.is_some() { FOUND_TTL } else { NOT_FOUND_TTL };
         (answered_at.elapsed() < ttl).then(|| answer.clone())
     }
+}
+
+/// Whether an answer of `getent` is about a `DynamicUser=` of systemd, which lasts only as long as its service runs.
+fn is_dynamic(line: &str) -> bool {
+    let id = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok());
+    id.is_some_and(|id| Path::new(&format!("/run/systemd/dynamic-uid/{id}")).exists())
 }
 
 fn unparsable_answer(table: GetentTable, line: &str) -> Fault {

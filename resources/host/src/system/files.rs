@@ -1,6 +1,7 @@
 //! Replaces files as a whole, and creates and removes what may exist or be missing.
 
 pub mod fsync;
+pub mod in_place;
 pub mod security;
 pub mod state;
 pub mod writers;

@@ -40,6 +40,8 @@ use crate::system::packages::model::{DesiredPackageState, ForecastError, Package
 use crate::system::packages::watchers::ActiveProvider;
 use crate::system::watches::FileWatches;
 
+pub use apt::needrestart;
+
 use backend::PackageBackend;
 use change::{PackageChange, PackageOrigin};
 use forecast::PackageForecasts;

@@ -14,6 +14,7 @@ mod parts;
 mod registry;
 mod reloads;
 mod unit;
+pub mod unit_files;
 
 use std::sync::Arc;
 

@@ -324,6 +324,14 @@ fn read_end(file: &File, bytes_max: usize) -> std::io::Result<VecDeque<u8>> {
     Ok(bytes.into())
 }
 
+/// Makes systemd read its unit files, for a caller without a connection to it.
+///
+/// # Errors
+/// `systemctl` fails.
+pub async fn daemon_reload() -> Result<(), Fault> {
+    Tool::new("systemctl").arg("daemon-reload").run_successfully().await.map(drop)
+}
+
 /// Formats an exit status: `exit status 9`, `signal 15`.
 pub fn format_status(status: ExitStatus) -> String {
     match status.signal() {

@@ -39,10 +39,19 @@ timer. The resource name may contain letters, digits, `-`, `_`, `.` and `:`. Hos
 true`.
 
 As with cron, `cmd` runs under /bin/sh in the user's home directory, with HOME, LOGNAME, USER and SHELL set. PATH
-additionally includes the sbin and /usr/local directories.
+additionally includes the sbin and /usr/local directories. The job gets the variables in /etc/environment, except on
+lines that start with `export`. Processes that it starts in the background keep running after it exits. A unit that mgmt
+0.3.0 or older wrote does neither until you change its resource.
 
 Runs never overlap. `journalctl -u mgmt-NAME` shows the output, and `systemctl list-timers` shows the next run.
 `state: absent` stops the timer and removes both units, but lets a running command finish.
+
+## Failed runs
+
+While the last run of a timer's job has failed, the host is WARNING, and `mgmt status` shows the exit status. The next
+successful run clears the warning, and so does `mgmt confirm 'cron[NAME]'`. To run the job now, use `systemctl start
+mgmt-NAME`. A failed run does not fail an apply or cause a rollback. cron does not tell mgmt about the runs of a job
+with `crontab: true`.
 
 ## Schedule syntax
 
@@ -88,7 +97,7 @@ With `crontab: true`, mgmt shares an identical job that Ansible's `cron` module 
 tools can run in turn. If Ansible's job has another name, mgmt reports it and adds no second job. To take that job over,
 set `marker: '#Ansible: NAME'`.",
     watches: "\
-Watches both unit files, and whether the timer is enabled and running. With `crontab: true`, watches the crontab under
+Watches both unit files, whether the timer is enabled and running, and the job's result. With `crontab: true`, watches the crontab under
 /var/spool/cron instead. Also watches crontabs for duplicate jobs. Notifying this resource has no effect.",
     undo: "\
 A rollback restores the timer or crontab, but does not undo what the job did. `mgmt undo PATH` restores an earlier
@@ -226,13 +235,24 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     };
     let (timer_path, timer) = file("timer", units::timer_text)?;
     let (service_path, service) = file("service", units::service_text)?;
+    let (_, legacy_service) = file("service", units::legacy_service_text)?;
     let object =
         ManagedObject::new(format!("the timer {stem}.timer"), Evidence::Exists(timer_path.clone()), PruneRule::Always);
     let object = object.removed_by(Declaration::absent(INFO.name, context.original_name, params, &[]));
     let mut relations = relations(&stem, job.as_ref(), timer_path, service_path);
     let host = HostRef(Arc::clone(context.host));
     relations.objects = [object.unwanted_if(!wanted)].into();
-    let cron = Cron { stem, job, timer, service, host, schedule_validated: ScheduleValidated::default() };
+    let resource = format!("{}[{}]", INFO.name, context.name);
+    let cron = Cron {
+        resource,
+        stem,
+        job,
+        timer,
+        service,
+        legacy_service,
+        host,
+        schedule_validated: ScheduleValidated::default(),
+    };
     Ok(BuiltResource { resource: Arc::new(cron), relations, warnings })
 }
 

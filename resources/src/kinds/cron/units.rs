@@ -33,8 +33,13 @@ pub(super) fn unit_stem(name: &str) -> Result<String, String> {
     Ok(format!("mgmt-{name}"))
 }
 
-/// The text of the service unit.
+/// The text of the service unit. Like cron, it reads /etc/environment, and leaves background processes running.
 pub(super) fn service_text(name: &str, job: &CronJob) -> String {
+    legacy_service_text(name, job) + "EnvironmentFile=-/etc/environment\nKillMode=process\n"
+}
+
+/// The text of the service unit as 0.3.0 wrote it. Do not change it: existing units are recognized by it.
+pub(super) fn legacy_service_text(name: &str, job: &CronJob) -> String {
     let mut text = header_text(name);
     if job.schedule == Schedule::Boot {
         // As cron itself: home directories and users of the network are there.
@@ -123,7 +128,7 @@ mod tests {
         let job = job("echo \"$HOME\" 100% \\ ; date\ntrue\u{1}");
         let preamble = r#"export HOME=\"$${HOME:-/}\"; cd \"$$HOME\" 2>/dev/null || cd /\n"#;
         assert_eq!(
-            service_text("x", &job),
+            legacy_service_text("x", &job),
             format!(
                 "# Made by mgmt for cron[x]: changes are undone.\n[Unit]\nDescription=cron[x]\n\n[Service]\n\
                  Type=oneshot\nUser=backup\nEnvironment=SHELL=/bin/sh\nExecStart=/bin/sh -c \"{preamble}echo \
@@ -142,7 +147,7 @@ mod tests {
     fn a_job_at_boot_and_its_input() {
         let command = CronCommand { shell_text: "cat".into(), input: Some("a\nb".into()) };
         let job = CronJob { schedule: Schedule::Boot, command, user: None, ..job("") };
-        let service = service_text("x", &job);
+        let service = legacy_service_text("x", &job);
         assert!(service.contains("\nAfter=remote-fs.target") && service.contains("\nUser=root\n"), "{service}");
         let input = r"exec <<'END_OF_MGMT_INPUT'\na\nb\nEND_OF_MGMT_INPUT\ncat";
         assert!(service.ends_with(&format!("{input}\"\n")), "{service}");

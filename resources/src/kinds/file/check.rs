@@ -241,7 +241,11 @@ impl FileCheck<'_> {
         if differences.is_empty() {
             return Ok(CheckResult::Converged);
         }
-        self.check_replaceable(&stat)?;
+        if options.in_place {
+            attributes::check_changeable(self.entry_ref()?, &stat)?;
+        } else {
+            self.check_replaceable(&stat)?;
+        }
         // The new version is a new file that belongs to mgmt. It gets the old owner where the owner is not managed.
         attributes::check_chown(self.path(), self.ids.or_present(&stat), None)?;
         self.drifted(differences, FileRepair::Write { remove_first: false, length }, Some(stat))
@@ -499,7 +503,10 @@ impl FileCheck<'_> {
         let entry = self.entry_ref()?;
         attributes::check_changeable(entry, present)?;
         if protected::is_mount_point(entry.dir, entry.name.as_os_str()).unwrap_or(false) {
-            return Err(Fault::path("replace", self.path(), "it is a mount point"));
+            let is_written =
+                matches!(self.desired.entry_type, DesiredType::File(_)) && file_type(present) == FileType::RegularFile;
+            let remedy = if is_written { ". Set `unsafe_writes: true` to write it in place" } else { "" };
+            return Err(Fault::path("replace", self.path(), format!("it is a mount point{remedy}")));
         }
         let parent = self.check_parent()?;
         let euid = geteuid().as_raw();

@@ -30,6 +30,22 @@ pub(super) enum DesiredContents {
     Produced(ProducedContents),
 }
 
+/// Tells the versions of a source file apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SourceVersion {
+    inode: u64,
+    size: u64,
+    changed_at: (i64, i64),
+}
+
+impl SourceVersion {
+    pub(super) fn of(source: &Path) -> Option<Self> {
+        use std::os::unix::fs::MetadataExt as _;
+        let file = source.metadata().ok()?;
+        Some(Self { inode: file.ino(), size: file.size(), changed_at: (file.ctime(), file.ctime_nsec()) })
+    }
+}
+
 /// Longer contents are handled outside of the worker threads, and are never shown as a difference.
 pub(super) const INLINE_BYTES_MAX: u64 = 1 << 20;
 /// How much is read and compared at once.

@@ -122,6 +122,12 @@ pub(super) fn parse_spec(
     }
     let force = params.bool("force").unwrap_or(false);
     problems.extend(contradicting_option(&options, &entry_type, force));
+    if options.in_place && context.confined_to.is_some() {
+        problems.push(ParamProblem::new("unsafe_writes", "is not allowed for a file that another host exported"));
+    } else if options.in_place && matches!(entry_type, DesiredType::Directory(_)) {
+        let message = "is only for a single file. A container that mounts the directory sees replaced files too";
+        problems.push(ParamProblem::new("unsafe_writes", message));
+    }
     let is_absent = matches!(entry_type, DesiredType::Absent { .. });
     if problems.is_empty() && path.as_os_str() == "/" {
         problems.push(ParamProblem::new("path", "the root directory cannot be managed"));

@@ -102,6 +102,8 @@ pub(crate) struct FileDrift {
     pub(super) remark: String,
     pub(super) removals: Option<Box<Removals>>,
     pub(super) undo_refusal: Option<&'static str>,
+    /// Whether the file's source is the one with which it was last OK.
+    pub(super) has_same_source: bool,
 }
 
 /// One difference.
@@ -208,7 +210,24 @@ impl FileDrift {
             remark: String::new(),
             removals: None,
             undo_refusal: None,
+            has_same_source: false,
         }
+    }
+
+    /// A write through another hard link causes no event, so the drift of such a file may be much older than it seems.
+    pub(super) fn fixed_target(&self) -> RepairTarget {
+        if self.replaced_file().is_some_and(|file| file.st_nlink > 1) {
+            RepairTarget::Fixed
+        } else {
+            RepairTarget::FixedFile
+        }
+    }
+
+    /// Whether the repair writes into the present file, instead of replacing it.
+    pub(super) fn writes_in_place(&self) -> bool {
+        self.desired.options.in_place
+            && matches!(self.repair, FileRepair::Write { .. })
+            && self.replaced_file().is_some()
     }
 
     /// The permission bits after the repair.
@@ -320,8 +339,9 @@ impl mgmt_engine::resource::Drift for FileDrift {
 
     fn target(&self) -> RepairTarget {
         match (self.repair, &self.desired.entry_type) {
-            (_, DesiredType::File(DesiredContents::Inline(_))) | (FileRepair::Link { .. }, _) => RepairTarget::Fixed,
-            (FileRepair::Attributes, _) if self.steps.is_empty() => RepairTarget::Fixed,
+            (_, DesiredType::File(DesiredContents::Inline(_))) | (FileRepair::Link { .. }, _) => self.fixed_target(),
+            (FileRepair::Attributes, _) if self.steps.is_empty() => self.fixed_target(),
+            _ if self.has_same_source => self.fixed_target(),
             _ => RepairTarget::Moving,
         }
     }

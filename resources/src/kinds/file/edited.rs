@@ -6,6 +6,7 @@
 
 mod by_path;
 mod crowded;
+mod order;
 pub(crate) mod part_watch;
 pub(crate) mod read;
 pub(crate) mod sleep;
@@ -42,6 +43,7 @@ use crate::kinds::file::drift::FileDrift;
 use crate::kinds::file::{FileResource, protected};
 
 use crowded::FileShare;
+use order::RankedEdit;
 use part_watch::PartWatch;
 use read::{EDITED_BYTES_MAX, read_bounded};
 use sleep::PartScope;
@@ -92,6 +94,11 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// See [`FilePart::has_anchor`].
+    fn has_anchor(&self) -> bool {
+        false
+    }
+
     /// See [`FilePart::take_place_of`].
     fn take_place_of(&self, _: &FormerBlock, _contents: &[u8]) -> bool {
         false
@@ -132,6 +139,10 @@ impl<E: FileEdit> FilePart for ManagedEdit<E> {
         self.0.scope().is_none_or(|scope| scope.is_concerned_by(change))
     }
 
+    fn has_anchor(&self) -> bool {
+        self.0.has_anchor()
+    }
+
     fn take_place_of(&self, former: &FormerBlock, contents: &[u8]) -> bool {
         self.0.take_place_of(former, contents)
     }
@@ -157,7 +168,7 @@ impl fmt::Display for PartDrift {
 
 impl resource::Drift for PartDrift {
     fn target(&self) -> RepairTarget {
-        RepairTarget::Fixed
+        self.file_drift.fixed_target()
     }
 
     fn inner(&self) -> Option<&dyn resource::Drift> {
@@ -220,6 +231,16 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     /// Lets a command accept or refuse each new version.
     pub(crate) fn with_check(mut self, check: Option<CheckCommand>) -> Self {
         Arc::make_mut(&mut self.file.desired).check = check.map(CheckCommand::for_part);
+        self
+    }
+
+    pub(crate) fn edit(&self) -> &E {
+        &self.edit
+    }
+
+    /// See the parameter `unsafe_writes`.
+    pub(crate) fn written_in_place(mut self, in_place: bool) -> Self {
+        Arc::make_mut(&mut self.file.desired).options.in_place = in_place;
         self
     }
 
@@ -294,11 +315,12 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     pub(crate) async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let edit = Arc::clone(&self.edit);
         let new_version = move |before: Option<&[u8]>| Ok(edit.new_version(before)?.map(|it| (it.after, it.change)));
+        let edit = RankedEdit { rank: context.rank, new_version: Arc::new(new_version) };
         // A `check` judges the change of its own resource, and a secret must not enter the undo store with another's.
         let desired = &self.file.desired;
-        let may_share = self.share.is_crowded() && desired.check.is_none() && !desired.sensitive;
-        let mut queued =
-            (may_share && drift.difference.is_some()).then(|| self.share.queue(Box::new(new_version.clone())));
+        let may_share =
+            self.share.is_crowded() && desired.check.is_none() && !desired.sensitive && !desired.options.in_place;
+        let mut queued = (may_share && drift.difference.is_some()).then(|| self.share.queue(edit.clone()));
         let _lock = EDIT_LOCKS[lock_number(&desired.path)].lock().await;
         if drift.difference.is_none() {
             return self.file.apply(drift.file_drift, context).await;
@@ -311,7 +333,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 return result;
             }
         }
-        self.edit_file(context, new_version).await
+        self.edit_file(context, std::slice::from_ref(&edit), &*edit.new_version).await
     }
 
     /// Checks and repairs, as a step of another repair. No gate has seen this file, so a writer is a failure.
@@ -324,13 +346,13 @@ impl<E: FileEdit> PartlyManagedFile<E> {
 
     /// Makes all queued edits in one write. One that fails by itself gets no result, and reports its own fault later.
     async fn write_queued(&self, context: &ApplyContext) {
-        let queued = self.share.gather().await;
+        let (edits, senders): (Vec<_>, Vec<_>) = self.share.gather().await.into_iter().unzip();
         let mut results = Vec::new();
         let new_version = |before: Option<&[u8]>| {
             let mut after: Option<Vec<u8>> = None;
             results.clear();
-            for (new_version, _) in &queued {
-                results.push(new_version(after.as_deref().or(before)).ok().map(|version| match version {
+            for edit in &edits {
+                results.push((edit.new_version)(after.as_deref().or(before)).ok().map(|version| match version {
                     Some((contents, change)) => {
                         after = Some(contents);
                         Applied::changed(change)
@@ -341,8 +363,8 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             // Edits that undo each other would never end.
             Ok(after.filter(|after| Some(&after[..]) != before).map(|after| (after, "")))
         };
-        let written = self.edit_file(context, new_version).await;
-        for ((_, sender), applied) in queued.into_iter().zip(results) {
+        let written = self.edit_file(context, &edits, new_version).await;
+        for (sender, applied) in senders.into_iter().zip(results) {
             let result = match (&written, applied) {
                 (_, None) | (Ok(Applied::Unchanged), Some(Applied::Changed { .. })) => continue,
                 (Ok(_), Some(applied)) => Ok(applied),
@@ -354,9 +376,11 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     }
 
     /// Reads, edits and replaces the file. Starts again if another program has changed it meanwhile.
+    /// `new_version` makes all of `edits`.
     async fn edit_file(
         &self,
         context: &ApplyContext,
+        edits: &[RankedEdit],
         mut new_version: impl FnMut(Option<&[u8]>) -> Result<Option<(Vec<u8>, &'static str)>, Fault>,
     ) -> Result<Applied, Fault> {
         let check_context = CheckContext::for_cause(context.cause);
@@ -371,7 +395,8 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             {
                 return Err(writer.fault().with_effect(FaultEffect::Outdated));
             }
-            let file = self.with_contents(after);
+            let series = self.share.series_with(before.as_deref(), edits, after);
+            let file = self.with_contents(series.result.clone());
             // The repair notices changes since this check, but not those before it.
             if let CheckResult::Drifted(drift) = file.check(&check_context).await.map_err(Fault::untouched)?
                 && self.read_file().await.map_err(Fault::untouched)? == before
@@ -379,6 +404,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             {
                 // Otherwise a run could end while the watch still looks for the parts that this write has undone.
                 self.watch.report_write();
+                self.share.remember(series);
                 return Ok(Applied::changed(change));
             }
         }

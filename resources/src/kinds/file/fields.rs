@@ -179,6 +179,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
          trailing slash: if the path is a directory, keep it and warn.",
     ),
     FILE_CHECK,
+    UNSAFE_WRITES,
     field("symlink", ParamType::Bool, "false", "Create a symbolic link to `source`."),
     field(
         "durable",
@@ -187,3 +188,12 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         "Sync changes to disk. If false, a power loss may undo a change or leave an empty file.",
     ),
 ];
+
+/// The parameter for `file`, `line` and `ini`.
+pub(crate) const UNSAFE_WRITES: ParamInfo = field(
+    "unsafe_writes",
+    ParamType::Bool,
+    "false",
+    "Overwrite the existing file in place instead of replacing it, for a file that is bind-mounted into a container. \
+     A reader may see a partly written file.",
+);

@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
 use mgmt_host::HostServices;
 use mgmt_host::safety::change::{Change, Keep, PathChange};
+use mgmt_host::system::files::in_place;
 use mgmt_host::system::paths::resolver;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
@@ -108,6 +109,7 @@ fn changed_paths(drift: &FileDrift) -> Vec<(PathBuf, PathChange)> {
         }
         FileRepair::Attributes => (attributes_path(&drift.desired), Some(PathChange::Attributes)),
         FileRepair::Members | FileRepair::Sync => (path.clone(), None),
+        _ if drift.writes_in_place() => (path.clone(), Some(PathChange::InPlace)),
         FileRepair::Directory { .. } | FileRepair::Write { .. } | FileRepair::Link { .. } | FileRepair::Remove => {
             (path.clone(), Some(PathChange::Entry))
         }
@@ -184,6 +186,10 @@ async fn write_file(
         check.run(Some((&desired.parent().join(&temporary.name), &desired.path)), &context.stop).await?;
     }
     warn_of_open_copy(drift);
+    if let Some(file) = temporary.file.as_ref().filter(|_| drift.writes_in_place()) {
+        change.sync(&host.fsync).await;
+        return write_in_place(host, drift, entry, file).await;
+    }
     let has_good_version =
         replaces.is_some_and(|stat| stat.st_size > 0) && (desired.is_edit || context.cause != Cause::Drift);
     if has_good_version && desired.durable {
@@ -224,6 +230,30 @@ async fn write_file(
     }
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
+}
+
+/// Copies a complete new version into the present file.
+async fn write_in_place(
+    host: &HostServices,
+    drift: &FileDrift,
+    entry: EntryRef<'_>,
+    version: &File,
+) -> Result<Applied, Fault> {
+    let desired = &*drift.desired;
+    if desired.is_edit && !is_same_version(entry.stat().ok().as_ref(), drift.present.as_ref()) {
+        return Ok(Applied::Unchanged);
+    }
+    let fault = |error: std::io::Error| Fault::path("write", &desired.path, error);
+    let file = in_place::open(entry.dir, entry.name).map_err(fault)?;
+    let set_attributes = || attributes::repair(entry, drift.ids, drift.security.as_deref(), |_| drift.final_bits());
+    // The new contents must not be readable under the old mode. The write then clears set-id bits and capabilities.
+    set_attributes()?;
+    let length = in_place::overwrite(&file, version).map_err(fault)?;
+    set_attributes()?;
+    if desired.durable {
+        host.fsync.sync_file(file).await.map_err(|error| Fault::path("sync", &desired.path, error))?;
+    }
+    Ok(Applied::changed(format!("content overwritten, {length} bytes")))
 }
 
 /// Whether the file is missing, needs no name for a check, and is cheap to write a second time.

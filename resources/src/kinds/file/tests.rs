@@ -162,7 +162,7 @@ impl Bench {
         };
         let drift = self.relative(&repair.to_string());
         let applied = match runtime().block_on(repair.apply(ApplyContext::for_cause(cause))) {
-            Ok(Applied::Changed { summary, .. }) => self.relative(&summary),
+            Ok(Applied::Changed { summary, .. } | Applied::Noted(summary)) => self.relative(&summary),
             Ok(Applied::Unchanged) => "unchanged".to_owned(),
             Ok(Applied::Deferred { deferral, .. }) => deferral.to_string(),
             Err(fault) => return (drift, format!("fault: {}", self.relative(&fault.to_string()))),

@@ -89,7 +89,7 @@ impl<'a> TempFile<'a> {
 
     /// Creates an empty, private file, locked as long as this value lives. The lock shows that its writer is alive.
     fn create(entry: EntryRef<'a>) -> Result<Self, Fault> {
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         loop {
             let name = PathBuf::from(stale_temp::temp_name());
             let create = || openat(entry.dir, &name, flags, Mode::RUSR | Mode::WUSR);

@@ -355,6 +355,8 @@ impl<'a> WorkTree<'a> {
             !output.stderr.is_empty() && self.has_remains(&dropped).await?
         } else if self.head.is_none() {
             return Err(fault);
+        } else if commit_of(&self.git, "HEAD").await? != self.head && self.has_remains(&dropped).await? {
+            true
         } else if Self::open(self.git.clone()).await?.edits.is_none() {
             let has_moved =
                 commit_of(&self.git, "HEAD").await? != self.head || self.head_difference(target).await?.is_none();

@@ -14,6 +14,7 @@ use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::encoding::TextEncoding;
+use crate::kinds::line::section::is_header;
 use crate::kinds::line::text_file::MISSING_FILE;
 
 #[derive(Debug, PartialEq)]
@@ -52,7 +53,11 @@ impl PartScope for ReplaceEdit {
     fn is_concerned_by(&self, change: &TextChange<'_>) -> bool {
         let is_limit =
             |line: &[u8]| self.below.iter().chain(&self.above).any(|limit| line.starts_with(limit.as_bytes()));
-        change.changed_lines().iter().any(|line| is_limit(line) || self.substitution.depends_on(line))
+        let ends_section = |line: &[u8]| self.below.is_some() && is_header(line);
+        change
+            .changed_lines()
+            .iter()
+            .any(|line| is_limit(line) || ends_section(line) || self.substitution.depends_on(line))
             || change.summary(|change| HasCarriageReturn(change.texts().iter().any(|text| text.contains(&b'\r')))).0
     }
 }
@@ -73,13 +78,20 @@ impl ReplaceEdit {
         Ok([&text[..start], &replaced.ok_or_else(too_large)?, &text[end..]].concat())
     }
 
-    /// The bytes between the line `below` and the next line `above`.
+    /// The bytes between the line `below` and the next line `above`. Without `above`, a section ends at the next header.
     fn region(&self, text: &[u8]) -> Result<Range<usize>, Fault> {
         let missing = || Fault::new("the file does not contain the line given in `below`");
         let below = self.below.as_ref().map(|line| find_line(text, line).ok_or_else(missing)).transpose()?;
-        let start = below.map_or(0, |line| line.end);
-        let above = self.above.as_ref().and_then(|line| find_line(&text[start..], line));
-        Ok(start..above.map_or(text.len(), |line| start + line.start))
+        let start = below.as_ref().map_or(0, |line| line.end);
+        let rest = &text[start..];
+        let length = match &self.above {
+            Some(above) => find_line(rest, above).map_or(rest.len(), |line| line.start),
+            None if below.is_some_and(|line| TextLines::parse(&text[line]).find(is_header).is_some()) => {
+                lines_of(rest).take_while(|line| !is_header(line)).map(<[u8]>::len).sum()
+            }
+            None => rest.len(),
+        };
+        Ok(start..start + length)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Edits the text of a file so that one part is as declared. Pure. The meaning of the other lines does not matter.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::OnceLock;
 
@@ -11,6 +12,7 @@ use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 use crate::kind::{FormerBlock, ParamProblem};
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
+use crate::kinds::line::section::{is_header, section_end};
 use crate::kinds::line::text_file::{PartChange, edit_text};
 
 /// The wanted part of a file.
@@ -39,7 +41,8 @@ pub(super) enum ManagedPart {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum InsertPosition {
     End,
-    /// Below the first line that is equal to this text, or else starts with it. Only lines below it count.
+    /// Below the first line that is equal to this text, or else starts with it. Only lines below it count, and
+    /// below a section header only those of that section.
     Below(String),
     /// Like `Below`, but all lines of the file count.
     After(String),
@@ -71,7 +74,7 @@ impl ManagedPart {
     }
 
     /// The lines that this part keeps in the file and those that it removes, to compare it with others.
-    pub(super) fn edited_lines(&self, path: &Path, absent: bool) -> EditedLines {
+    pub(super) fn edited_lines(&self, path: &Path, absent: bool, position: &InsertPosition) -> EditedLines {
         let (wanted, unwanted, block_marker) = match self {
             Self::Line { line, versions } if absent => {
                 let line = line.clone().map(LinePattern::Equal);
@@ -83,7 +86,11 @@ impl ManagedPart {
                 (lines.iter().chain([begin, end]).cloned().collect(), Vec::new(), Some(begin.clone()))
             }
         };
-        EditedLines { path: path.to_path_buf(), wanted, unwanted, block_marker }
+        let section = match position {
+            InsertPosition::Below(anchor) if is_header(anchor.as_bytes()) => Some(anchor.trim().to_owned()),
+            _ => None,
+        };
+        EditedLines { path: path.to_path_buf(), wanted, unwanted, block_marker, section }
     }
 }
 
@@ -94,18 +101,33 @@ impl FileEdit for PartEdit {
 
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         edit_text(before, self.absent, self.create, |lines| match &self.part {
-            ManagedPart::Line { line, versions } => self.edit_line(lines, line.as_deref(), versions.as_ref()),
+            ManagedPart::Line { line, versions } => {
+                self.edit_line(lines, self.region(lines), line.as_deref(), versions.as_ref())
+            }
             ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
         })
     }
 
-    /// 0.2.0 accepted a line without `starts` or `match` anywhere in the file, even above `below`.
+    /// 0.3.0 searched from `below` to the end of the file, and all of a file without that line. 0.2.0 also accepted a
+    /// line without `starts` or `match` above `below`.
     fn fixed_in(&self, before: &[u8]) -> Option<FixedIn> {
-        let (ManagedPart::Line { versions: None, .. }, InsertPosition::Below(_)) = (&self.part, &self.position) else {
+        let (ManagedPart::Line { line, versions }, InsertPosition::Below(anchor)) = (&self.part, &self.position) else {
             return None;
         };
-        let anywhere = Self { position: InsertPosition::End, ..self.clone() };
-        (anywhere.new_version(Some(before)) == Ok(None)).then_some(FixedIn::V0_3)
+        let is_ok_from = |start: &dyn Fn(&TextLines<'_>) -> usize| {
+            let edit = |lines: &mut TextLines<'_>| {
+                self.edit_line(lines, start(lines)..lines.count(), line.as_deref(), versions.as_ref())
+            };
+            edit_text(Some(before), self.absent, self.create, edit) == Ok(None)
+        };
+        if is_ok_from(&|lines| self.find_place(lines, anchor).map_or(0, |number| number + 1)) {
+            return Some(FixedIn::V0_4);
+        }
+        (versions.is_none() && is_ok_from(&|_| 0)).then_some(FixedIn::V0_3)
+    }
+
+    fn has_anchor(&self) -> bool {
+        self.position != InsertPosition::End
     }
 
     fn take_place_of(&self, former: &FormerBlock, contents: &[u8]) -> bool {
@@ -151,7 +173,7 @@ impl PartScope for PartEdit {
                 changed.any(|changed| {
                     line.as_ref().is_some_and(|line| changed == line.as_bytes())
                         || versions.as_ref().is_some_and(|versions| versions.matches(changed))
-                        || limit.is_some_and(|limit| changed.starts_with(limit))
+                        || limit.is_some_and(|limit| changed.starts_with(limit) || is_header(changed))
                 })
             }
             ManagedPart::Block { lines, begin, end } => {
@@ -163,23 +185,33 @@ impl PartScope for PartEdit {
 }
 
 impl PartEdit {
+    /// The numbers of the lines that count.
+    fn region(&self, lines: &TextLines<'_>) -> Range<usize> {
+        // A header is in no section.
+        let is_about_header =
+            matches!(&self.part, ManagedPart::Line { line: Some(line), .. } if is_header(line.as_bytes()));
+        match &self.position {
+            InsertPosition::Below(text) => match self.find_place(lines, text) {
+                Some(anchor) if is_about_header => anchor + 1..lines.count(),
+                Some(anchor) => anchor + 1..section_end(lines, anchor).unwrap_or(lines.count()),
+                None if is_header(text.as_bytes()) => 0..0,
+                None => 0..lines.count(),
+            },
+            InsertPosition::Above(text) => 0..self.find_place(lines, text).unwrap_or(lines.count()),
+            _ => 0..lines.count(),
+        }
+    }
+
     fn edit_line(
         &self,
         lines: &mut TextLines<'_>,
+        Range { start, end }: Range<usize>,
         line: Option<&str>,
         versions: Option<&LinePattern>,
     ) -> Result<PartChange, Fault> {
         let is_wanted = |body: &[u8]| line.is_some_and(|line| body == line.as_bytes());
         let is_other_version = |body: &[u8]| versions.is_some_and(|versions| versions.matches(body));
         let is_active_version = |body: &[u8]| versions.is_some_and(|versions| versions.matches_active(body));
-        let start = match &self.position {
-            InsertPosition::Below(text) => self.find_place(lines, text).map_or(0, |number| number + 1),
-            _ => 0,
-        };
-        let end = match &self.position {
-            InsertPosition::Above(text) => self.find_place(lines, text).unwrap_or(lines.count()),
-            _ => lines.count(),
-        };
         if self.absent {
             return Ok(lines
                 .remove(|number, body| (start..end).contains(&number) && (is_wanted(body) || is_other_version(body)))
@@ -490,7 +522,12 @@ mod tests {
     fn below_also_limits_the_search_for_a_plain_line() {
         let below = PartEdit { position: InsertPosition::Below("[s]".into()), ..line("b") };
         assert_eq!(edited(&below, "b\n[s]\n"), "b\n[s]\nb\n");
-        assert_eq!(edited(&below, "b\n"), "=", "without the anchor, all lines count");
+        let header = PartEdit { position: InsertPosition::Below("[s]".into()), ..line("[t]") };
+        assert_eq!(edited(&header, "[s]\n[t]\n"), "=");
+        let missing_section = edited(&below, "[t]\nb\n");
+        assert!(missing_section.contains("does not contain the line given in `below`"), "{missing_section}");
+        let below_text = PartEdit { position: InsertPosition::Below("# s".into()), ..line("b") };
+        assert_eq!(edited(&below_text, "b\n"), "=", "without an anchor that is no header, all lines count");
         let absent = PartEdit { absent: true, ..below };
         assert_eq!(edited(&absent, "b\n[s]\nb\n"), "b\n[s]\n");
         // Puppet's `after` and Ansible's `insertafter` only choose where to insert.

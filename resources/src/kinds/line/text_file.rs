@@ -15,6 +15,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::common::check_command::CheckCommand;
+use crate::kinds::file::UNSAFE_WRITES;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::kinds::line::encoding::TextEncoding;
@@ -37,7 +38,7 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     type Drift = PartDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { uses_shipped_objects: true, ..ResourceTraits::PROVABLE }
+        ResourceTraits { uses_shipped_objects: true, only_writes_files: true, ..ResourceTraits::PROVABLE }
     }
 
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
@@ -68,7 +69,7 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     }
 }
 
-/// Builds the resource for an edit. Takes the parameter `check`.
+/// Builds the resource for an edit. Takes the parameters `check` and `unsafe_writes`.
 pub(crate) fn build_resource(
     path: &Path,
     edit: impl FileEdit + PartScope,
@@ -82,11 +83,12 @@ pub(crate) fn build_resource(
     ];
     let check = CheckCommand::parse(params, true)?;
     let has_check = check.is_some();
-    let file = PartlyManagedFile::new(path, edit, context).with_check(check);
+    let writes_in_place = params.bool(UNSAFE_WRITES.name).unwrap_or(false);
+    let file = PartlyManagedFile::new(path, edit, context).with_check(check).written_in_place(writes_in_place);
     let edited_file = Some(file.edited_file());
     Ok(BuiltResource {
         resource: Arc::new(TextPartResource(file)),
-        relations: ResourceRelations { wants, edited_file, has_check, ..ResourceRelations::default() },
+        relations: ResourceRelations { wants, edited_file, has_check, writes_in_place, ..ResourceRelations::default() },
         warnings: Vec::new(),
     })
 }

@@ -13,6 +13,7 @@ use crate::kind::{
 };
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::mount::fstab::{FstabEntry, MountSpec};
+use crate::kinds::mount::new_options::own_options;
 use crate::kinds::mount::{Mount, WantedMount, is_protected};
 use crate::objects::{Evidence, ManagedObject, Remedy};
 use crate::traits::{CreatedPaths, Identity, KindTraits};
@@ -41,6 +42,12 @@ includes `x-systemd.automount`.
 If the options differ, mgmt remounts the file system. mgmt compares only options that the kernel shows, and skips values
 that a server or driver negotiates, such as NFS's `rsize`.
 
+A mistyped option in /etc/fstab can stop the next boot, so mgmt tests new options first. The kernel parses them, also in
+a plan, and mgmt remounts a mounted file system with them. If either test fails, /etc/fstab stays unchanged. XFS and
+tmpfs ignore some options in a remount, and a file system with a mount helper, such as NFS, CIFS or FUSE, is not
+remounted for them. mgmt warns about each new option that the kernel does not show afterwards: it may be untested, and
+take effect only at the next mount.
+
 If the mount has a generic flag, such as `ro` or `noexec`, that is not in `options`, mgmt clears the flag. mgmt does not
 clear flags on FUSE and `rbind` mounts, or on /tmp, /run, /run/lock and /dev/shm. An option that is not a generic flag
 stays in effect after you remove it from `options`, until you unmount and mount again.
@@ -63,7 +70,8 @@ Swap is not supported. Use `swap_file`, or add a swap partition to /etc/fstab wi
     watches: "\
 Watches the kernel's mount table and /etc/fstab. Ignores notifications, unless you set `refresh: remount`.",
     undo: "\
-A rollback restores the mount, its options and /etc/fstab. `mgmt undo /etc/fstab` restores an earlier fstab.",
+A rollback restores the mount, its generic flags and /etc/fstab. An added option of the file system itself stays active
+until the next mount. `mgmt undo /etc/fstab` restores an earlier fstab.",
     example: "\
 resources:
   file:
@@ -138,6 +146,9 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     if !problems.is_empty() {
         return Err(problems);
     }
+    let ignored = spec.iter().filter(|spec| spec.is_bind()).flat_map(own_options);
+    let warning = |option| ParamProblem::new("options", format!("a bind mount ignores '{option}': check its spelling"));
+    let warnings = ignored.map(warning).collect();
     let host = HostRef(Arc::clone(context.host));
     let fstab = host.machine.fstab();
     let entry = |spec| PartlyManagedFile::new(&fstab, FstabEntry { path: path.clone(), spec, numbers }, context);
@@ -158,7 +169,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let relations =
         ResourceRelations { edited_file, objects, ..relations(&path, &wanted, fstab_entry.is_some().then_some(fstab)) };
     let mount = Mount { path, wanted, fstab_entry, remounts, host };
-    Ok(BuiltResource { resource: Arc::new(mount), relations, warnings: Vec::new() })
+    Ok(BuiltResource { resource: Arc::new(mount), relations, warnings })
 }
 
 fn parse_path(params: &mut Params, context: &BuildContext<'_>, problems: &mut Vec<ParamProblem>) -> PathBuf {

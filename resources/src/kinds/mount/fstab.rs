@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
@@ -91,6 +91,14 @@ impl PartScope for FstabEntry {
 }
 
 impl FstabEntry {
+    /// The options of the present entry in this text.
+    pub(super) fn present_options(path: &Path, text: &[u8]) -> Result<Vec<String>, Fault> {
+        let lines = TextLines::parse(text);
+        let numbers = Self { path: path.to_owned(), spec: None, numbers: [None; 2] }.find_lines(&lines)?;
+        let options = numbers.first().and_then(|number| fields(lines.text(*number)).get(3).map(|it| unescaped(it)));
+        Ok(options.iter().flat_map(|options| options.split(',')).map(str::to_owned).collect())
+    }
+
     /// Whether the fields after the options have the wanted numbers. A missing field counts as 0.
     fn has_numbers(&self, rest: &[String]) -> bool {
         let (present, _) = split_comment(rest);

@@ -115,6 +115,11 @@ pub(super) fn compare(spec: &MountSpec, mounted: &MountTableEntry, facts: MountF
     OptionDifference { missing, unwanted, defaults }
 }
 
+/// Whether [`compare`] finds another value of this option.
+pub(super) fn is_compared(key: &str, mounted: &MountTableEntry) -> bool {
+    (key == "size" && mounted.fstype == "tmpfs") || (mounted.option_value(key).is_some() && !NEGOTIATED.contains(&key))
+}
+
 fn lacks(option: &str, mounted: &MountTableEntry, facts: MountFacts<'_>) -> bool {
     if let Some((_, opposite)) = OPPOSITES.iter().find(|(default, _)| *default == option) {
         return mounted.has_option(opposite);

@@ -22,7 +22,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::objects::{ByNameReason, Declaration, Evidence, ManagedObject, PruneRule, Remedy};
+use crate::objects::{ByNameReason, Declaration, Evidence, ManagedObject, PruneRule, Remedy, StoredValue};
 use crate::traits::{Identity, KindTraits};
 
 /// The parameter that gets the name of the resource.
@@ -180,7 +180,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         return Err(problems);
     }
     let mut relations = relations(&resource);
-    relations.objects = relations.exclusive_name.clone().map(|name| object(name, &resource, removal)).into();
+    let name = resource.object_name();
+    let entries = entry_objects(&name, &resource, &removal);
+    relations.objects = [object(name, &resource, removal)].into_iter().chain(entries).into();
     Ok(BuiltResource { relations, resource: Arc::new(resource), warnings: Vec::new() })
 }
 
@@ -212,6 +214,29 @@ fn object(name: String, resource: &ScriptResource, removal: Declaration) -> Mana
     object
         .with_settings(arguments.iter().map(|it| (it.name.to_string(), is_compared(it))))
         .unwanted_if(resource.wants_absence())
+}
+
+/// One object for each entry of the sets in `access.entries`.
+fn entry_objects(owner: &str, resource: &ScriptResource, removal: &Declaration) -> Vec<ManagedObject> {
+    let entries_of = |set: &str| {
+        let argument = resource.member.arguments.iter().find(|argument| argument.name == set);
+        argument.and_then(|argument| argument.value.as_deref()).unwrap_or_default().lines()
+    };
+    let sets =
+        resource.kind.manifest.access.iter().flat_map(|rule| &rule.entries).filter(|_| !resource.wants_absence());
+    let mut objects = Vec::new();
+    for (granting, revoking) in sets {
+        for (entry, is_revoked) in
+            entries_of(granting).map(|it| (it, false)).chain(entries_of(revoking).map(|it| (it, true)))
+        {
+            let mut removal = Declaration { ending: BTreeMap::new(), ..removal.clone() };
+            removal.params.insert(revoking.clone(), StoredValue::Texts(vec![entry.to_owned()]));
+            let name = format!("the entry {entry} in {granting} of {owner}");
+            let object = ManagedObject::new(name, Evidence::CheckOnly, PruneRule::ByName(ByNameReason::Kind));
+            objects.push(ManagedObject { grants_access: true, ..object }.removed_by(removal).unwanted_if(is_revoked));
+        }
+    }
+    objects
 }
 
 fn grants_access(rule: &AccessRule, arguments: &[Argument]) -> bool {
@@ -263,6 +288,10 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
     if resource.member.arguments.iter().any(|it| it.name == "purge" && it.value.as_deref() == Some("true")) {
         let others = resource.kind.manifest.sees.iter().filter(|seen| *seen != kind);
         provides.extend(others.map(|seen| DependencyKey::purge_of(seen)));
+        provides.push(DependencyKey::purge_of(&resource.id));
+    }
+    if resource.wants_absence() {
+        provides.push(DependencyKey::purge_of(&resource.id));
     }
     provides.extend(resource.paths(precedes).into_iter().map(DependencyKey::Precedes));
     let mut wants = wanted_first(resource);

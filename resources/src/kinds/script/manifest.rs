@@ -60,6 +60,8 @@ pub struct AccessRule {
     pub unless: Vec<(String, LinePattern)>,
     /// The values that end the access, by parameter.
     pub revoke: Vec<(String, String)>,
+    /// The sets whose entries each grant access, with the sets that revoke an entry.
+    pub entries: Vec<(String, String)>,
 }
 
 /// The prerequisites of a resource.

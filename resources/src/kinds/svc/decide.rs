@@ -8,7 +8,8 @@ use mgmt_engine::report::drift_phrases::SERVICE_FAILED;
 use mgmt_engine::resource::{self, FixedIn, PackageOverlap, PlannedEffect, RepairTarget};
 use mgmt_host::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
-use super::sockets::list_ports;
+use super::install::LinkChanges;
+use crate::kinds::common::socket_ports::list_ports;
 
 /// The ends of systemd's errors for a name that it can load only after a reload: that of a running unit whose file was
 /// missing for a while (`EBUSY`), and a new alias of a loaded unit (`EEXIST`).
@@ -99,6 +100,10 @@ pub(super) struct UnitDrift {
     pub(super) stop: bool,
     /// The TCP ports on which an active socket unit does not listen. If there are any, they are the only difference.
     pub(super) lost_ports: BTreeSet<u16>,
+    /// How the links of an enabled unit differ from its `[Install]` section.
+    pub(super) links: LinkChanges,
+    /// Its init script says that the daemon is dead. That is the only difference then.
+    pub(super) has_dead_daemon: bool,
     /// The present enablement state, such as `static`, for messages.
     pub(super) file_state: String,
     pub(super) failed: bool,
@@ -109,6 +114,7 @@ pub(super) struct UnitDrift {
 }
 
 impl UnitDrift {
+    /// Whether systemd's own view of the unit shows no difference.
     pub(super) fn is_empty(&self) -> bool {
         !(self.reload || self.enable || self.disable.is_some() || self.mask || self.start || self.stop)
     }
@@ -141,6 +147,12 @@ impl fmt::Display for UnitDrift {
         if !self.lost_ports.is_empty() {
             differences.push(format!("is active, but does not listen on port {}", list_ports(&self.lost_ports)));
         }
+        if !self.links.is_empty() {
+            differences.push("is enabled, but not as its [Install] section says".to_owned());
+        }
+        if self.has_dead_daemon {
+            differences.push("is active, but its init script says that it is not running".to_owned());
+        }
         f.write_str(&differences.join("; "))
     }
 }
@@ -158,6 +170,9 @@ impl resource::Drift for UnitDrift {
     }
 
     fn fixed_in(&self) -> Option<FixedIn> {
+        if self.has_dead_daemon || (self.is_empty() && !self.links.is_empty()) {
+            return Some(FixedIn::V0_4);
+        }
         (!self.lost_ports.is_empty()).then_some(FixedIn::V0_3)
     }
 

@@ -2,22 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use mgmt_host::system::systemd::unit_files::SYSTEM_UNIT_DIRS;
 use mgmt_host::system::systemd::{LoadState, SystemdUnit};
 
 use crate::kinds::common::unit_settings::{UnitSettings, read_unit_file};
 use crate::kinds::svc::init_script::InitScript;
+use crate::kinds::svc::install::install_links;
 use crate::kinds::svc::name::{instance_name, template_name};
 
-/// The directories of system units, highest priority first. On some distributions, `/lib` is not a link to `/usr/lib`.
-const SYSTEM_UNIT_DIRS: [&str; 5] = [
-    "/etc/systemd/system",
-    "/run/systemd/system",
-    "/usr/local/lib/systemd/system",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-];
 /// The directories of user units, besides those in the user's home directory.
 const USER_UNIT_DIRS: [&str; 4] =
     ["/etc/systemd/user", "/run/systemd/user", "/usr/local/lib/systemd/user", "/usr/lib/systemd/user"];
@@ -77,9 +71,15 @@ impl UnitFiles {
         }
     }
 
-    /// The place of the link that masks the unit with this name.
-    pub(super) fn mask_link(&self, name: &str) -> Option<PathBuf> {
-        self.link_dirs.first().map(|directory| directory.join(name))
+    /// The directory of the links that mask or enable a unit permanently.
+    pub(super) fn link_directory(&self) -> Option<&Path> {
+        self.link_dirs.first().map(PathBuf::as_path)
+    }
+
+    /// Whether the path is a file or drop-in of the unit, also under its own name or as systemd has found it.
+    pub(super) fn contains(&self, unit: &SystemdUnit, path: &Path) -> bool {
+        let loaded = unit.fragment_path.iter().chain(&unit.drop_in_paths);
+        self.unit_paths.iter().chain(&self.drop_ins).chain(loaded).any(|own| path.starts_with(own))
     }
 
     /// The present state of these paths, to detect later changes.
@@ -89,8 +89,13 @@ impl UnitFiles {
 
     /// What the unit's file and its drop-ins say now.
     pub(super) fn settings(&self) -> UnitSettings {
+        UnitSettings::read(&self.unit, self.present_files())
+    }
+
+    /// The unit's file and its drop-ins, as far as its name shows them.
+    pub(super) fn present_files(&self) -> impl Iterator<Item = PathBuf> {
         let file = self.unit_paths.iter().find(|path| path.exists()).cloned();
-        UnitSettings::read(&self.unit, file.into_iter().chain(self.drop_in_entries()))
+        file.into_iter().chain(self.drop_in_entries())
     }
 
     fn drop_in_entries(&self) -> impl Iterator<Item = PathBuf> {
@@ -134,13 +139,7 @@ impl UnitFiles {
 
     fn links(&self, text: &str) -> Vec<PathBuf> {
         let names = install_links(text);
-        let links = self.link_dirs.iter().flat_map(|directory| {
-            names.iter().map(move |(link, name)| match link {
-                InstallLink::Alias => directory.join(name),
-                InstallLink::WantedBy => directory.join(format!("{name}.wants")).join(&self.unit),
-                InstallLink::RequiredBy => directory.join(format!("{name}.requires")).join(&self.unit),
-            })
-        });
+        let links = self.link_dirs.iter().flat_map(|top| names.iter().map(|link| link.path(top, &self.unit)));
         links.take(LINKS_MAX).collect()
     }
 }
@@ -188,34 +187,6 @@ fn runlevel_links(script: &str) -> Vec<PathBuf> {
     };
     let entries = RUNLEVEL_DIRS.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();
     entries.filter_map(|entry| Some(entry.ok()?.path())).filter(is_link).take(LINKS_MAX).collect()
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum InstallLink {
-    Alias,
-    WantedBy,
-    RequiredBy,
-}
-
-/// The links that the `[Install]` section of a unit file asks for. Names with specifiers (`%i`) are left out.
-fn install_links(text: &str) -> Vec<(InstallLink, &str)> {
-    let mut in_install_section = false;
-    let mut names = Vec::new();
-    for line in text.lines().map(str::trim) {
-        if line.starts_with('[') {
-            in_install_section = line == "[Install]";
-        } else if let Some((key, value)) = line.split_once('=').filter(|_| in_install_section) {
-            let link = match key.trim_end() {
-                "Alias" => InstallLink::Alias,
-                "WantedBy" => InstallLink::WantedBy,
-                "RequiredBy" => InstallLink::RequiredBy,
-                _ => continue,
-            };
-            let is_plain = |name: &&str| !name.contains(['%', '/', '\\', '"', '\'']);
-            names.extend(value.split_whitespace().filter(is_plain).map(|name| (link, name)));
-        }
-    }
-    names
 }
 
 /// The directories of a user's units, highest priority first.

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
 use mgmt_host::system::systemd::{ActiveState, SubscriberId, SystemdUnit};
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use crate::kinds::svc::crashes::RecentCrashes;
 use crate::kinds::svc::decide::{DesiredUnitState, StartupState};
@@ -37,6 +39,8 @@ struct Inner {
     given_up: Option<(String, ActiveState)>,
     /// The run that began before systemd reloaded the unit's files.
     outdated: Option<String>,
+    /// The unit's last [`SystemdUnit::state_stamp`], and when a read first showed it.
+    state_stamp: Option<(u64, Instant)>,
     /// Whether mgmt has started the unit, or tried to.
     started: bool,
     /// The files on disk when systemd had just reloaded them, but still reported that a reload is needed.
@@ -270,6 +274,19 @@ impl UnitHistory {
 
     pub(super) fn is_outdated(&self, unit: &SystemdUnit) -> bool {
         self.lock().outdated.as_ref() == Some(&unit.invocation_id)
+    }
+
+    pub(super) fn record_state(&self, unit: &SystemdUnit) {
+        let known = &mut self.lock().state_stamp;
+        if known.is_none_or(|(stamp, _)| stamp != unit.state_stamp) {
+            *known = Some((unit.state_stamp, Instant::now()));
+        }
+    }
+
+    /// Whether a read at least that long ago showed the unit in its present state. systemd's own time would not do,
+    /// because the other event may have reached mgmt late.
+    pub(super) fn is_unchanged_for(&self, unit: &SystemdUnit, time: Duration) -> bool {
+        self.lock().state_stamp.is_some_and(|(stamp, since)| stamp == unit.state_stamp && since.elapsed() > time)
     }
 
     /// Records that the log names the units that will start the stopped unit again. Returns whether it did so before.

@@ -17,7 +17,7 @@ use super::nginx::NginxWorkers;
 use super::refresh_command::RefreshCommand;
 use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
-use crate::kinds::svc::init_script::InitScript;
+use crate::kinds::svc::init_script::{InitScript, has_dead_daemon};
 
 /// How many of the last lines of a failed unit's journal the error shows.
 const JOURNAL_LINES: &str = "5";
@@ -35,10 +35,17 @@ const SECOND_LOOK_DELAY: Duration = Duration::from_secs(1);
 /// How long it must then run after systemd has restarted it, and how often it is read meanwhile.
 const RESTARTED_RUN_MIN: Duration = Duration::from_secs(5);
 const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
+/// The age of drift that was reverted within a moment. It includes the second by which an event may be late.
+const INSTANT_REPAIR_MAX: Duration = Duration::from_millis(1500);
+/// For this long, a service that systemd calls active may still be about to read its files, and so meet longer drift.
+const START_UP_MAX: Duration = Duration::from_secs(300);
 
 impl Svc {
     /// Repairs the differences that the check has found.
     pub(super) async fn repair(&self, mut drift: UnitDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        if drift.has_dead_daemon {
+            return self.revive_daemon(context).await;
+        }
         let mut summaries: Vec<String> = Vec::new();
         let is_notified = drift.is_notified;
         for _ in 0..RELOADS_MAX {
@@ -78,7 +85,8 @@ impl Svc {
         }
         let startup = self.set_startup(&drift).await?;
         summaries.extend(startup.map(str::to_owned));
-        if startup.is_some() && drift.enable && !drift.start && self.stop_lost_process(context).await? {
+        let has_new_links = drift.enable || !drift.links.is_empty();
+        if startup.is_some() && has_new_links && !drift.start && self.stop_lost_process(context).await? {
             summaries.push("stopped because systemd lost track of its process".to_owned());
             drift.start = true;
         }
@@ -100,6 +108,31 @@ impl Svc {
         Ok(Applied::Changed { summary: summaries.join(", ").into(), refreshed })
     }
 
+    /// A start would do nothing, because the unit is active.
+    async fn revive_daemon(&self, context: &ApplyContext) -> Result<Applied, Fault> {
+        self.run_check(context).await?;
+        if !self.run_job(JobType::Restart, "restart", context).await? {
+            return Err(job_replaced_fault("restart"));
+        }
+        self.confirm_daemon("restart").await?;
+        Ok(Applied::Changed { summary: "restarted".into(), refreshed: true })
+    }
+
+    /// Fails if an init script exited without an error, but left no daemon.
+    async fn confirm_daemon(&self, action: &str) -> Result<(), Fault> {
+        let unit = self.manager().read_unit(&self.unit).await?;
+        if !has_dead_daemon(&unit).await {
+            return Ok(());
+        }
+        // The daemon may not have written its PID file yet.
+        tokio::time::sleep(SECOND_LOOK_DELAY).await;
+        if !has_dead_daemon(&unit).await {
+            return Ok(());
+        }
+        let text = format!("the init script of {} says that it is not running after its {action}", self.unit);
+        Err(self.explain(text, &unit.into()).await)
+    }
+
     /// Restarts an active socket that does not listen on its ports, and returns the summary.
     async fn reopen_ports(&self, context: &ApplyContext) -> Result<Option<String>, Fault> {
         let unit = self.read_unit().await?;
@@ -114,6 +147,11 @@ impl Svc {
     async fn set_startup(&self, drift: &UnitDrift) -> Result<Option<&'static str>, Fault> {
         if drift.mask {
             return self.mask().await.map(|()| Some("masked"));
+        }
+        if !drift.links.is_empty() {
+            drift.links.make(&self.host.safety)?;
+            self.manager().reload().await.map_err(|fault| fault.with_effect(FaultEffect::Unseen))?;
+            return Ok(Some("enabled as its [Install] section says"));
         }
         if !drift.enable && drift.disable.is_none() {
             return Ok(None);
@@ -157,7 +195,7 @@ impl Svc {
     async fn mask(&self) -> Result<(), Fault> {
         let unit = self.checked_unit().await?;
         let name = &unit.id;
-        let link = self.files.mask_link(name).map(|link| (link, PathChange::Entry));
+        let link = self.files.link_directory().map(|directory| (directory.join(name), PathChange::Entry));
         let mut change = self.host.safety.change(link.as_slice(), Cause::Reload, Keep::ALWAYS)?;
         let masked = self.manager().change_links_and_reload(&unit, LinkChange::Mask).await;
         change.done(None);
@@ -263,7 +301,7 @@ impl Svc {
         }
         let before = self.manager().read_activity(&self.unit).await?;
         if before.sub_state == "exited" {
-            return Ok(());
+            return self.confirm_daemon(action).await;
         }
         let restarts = self.restart_count().await?;
         let until_deadline = context.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) / 2);
@@ -385,6 +423,9 @@ impl Svc {
         sockets: &PortSockets<'_>,
         context: &ApplyContext,
     ) -> Result<Applied, Fault> {
+        if self.has_missed_drift(unit, context) && !self.reload_suffices(unit).await? {
+            return Ok(Applied::Noted("not restarted, because it cannot have read the reverted change".into()));
+        }
         self.run_check(context).await?;
         if self.on_refresh != Some(RefreshAction::Reload) {
             let restarted = sockets.update(Some(&unit.id), context).await?;
@@ -418,6 +459,16 @@ impl Svc {
         }
         self.confirm_running("restart", context).await?;
         Ok(Applied::changed("restarted"))
+    }
+
+    /// Whether the refresh only follows reverted drift, and the service has not started or reloaded since that began.
+    /// The parts of a wrapper may have.
+    fn has_missed_drift(&self, unit: &SystemdUnit, context: &ApplyContext) -> bool {
+        let Some(age) = context.reverted_drift_age else { return false };
+        let start_up = if age > INSTANT_REPAIR_MAX { START_UP_MAX } else { Duration::ZERO };
+        unit.active == ActiveState::Active
+            && unit.parts.is_empty()
+            && self.history.is_unchanged_for(unit, age + start_up)
     }
 
     async fn run_refreshcmd(
@@ -458,6 +509,10 @@ impl Svc {
             Some(RefreshAction::Reload) => Ok(true),
             None => Ok(unit.can_reload
                 && !self.history.is_outdated(unit)
+                && self
+                    .manager()
+                    .last_change(|path| self.files.contains(unit, path))
+                    .is_none_or(|at| at < unit.started_at)
                 && self.environment.changed(self.manager(), unit).await?.is_none()),
         }
     }

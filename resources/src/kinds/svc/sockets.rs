@@ -3,8 +3,6 @@
 //! The port belongs to the socket unit, and a generator may take it from the service's own configuration. systemd runs
 //! generators only in a reload, and opens the new port only when the socket restarts.
 
-pub(super) mod listeners;
-
 use std::collections::BTreeSet;
 use std::io;
 
@@ -16,73 +14,13 @@ use mgmt_host::system::accounts::sshd_config::{self, SshdConfig};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, ServiceManager, SystemdUnit};
 
+use crate::kinds::common::socket_ports::listeners::TcpListeners;
+use crate::kinds::common::socket_ports::{Addresses, SYSTEMD_PID, list_ports};
 use crate::kinds::common::unit_state::keep_unit_state;
 
-use listeners::TcpListeners;
-
-const SYSTEMD_PID: u32 = 1;
 const SSH_SOCKETS: [&str; 2] = ["ssh.socket", "sshd.socket"];
 /// The dependencies of a socket through which systemd restarts other units along with it.
 const RESTARTED_ALONG: [&str; 3] = ["RequiredBy", "BoundBy", "ConsistsOf"];
-/// With other values of these properties, a socket's listeners are not in the host's TCP tables.
-const LISTENER_DEFAULTS: [(&str, &str); 3] =
-    [("PrivateNetwork", "false"), ("NetworkNamespacePath", ""), ("SocketProtocol", "0")];
-
-/// What a socket unit listens on, by type and address.
-#[derive(Debug, PartialEq, Eq)]
-struct Addresses(Vec<(String, String)>);
-
-impl Addresses {
-    fn ports(&self, wanted_type: &str) -> BTreeSet<u16> {
-        let of_type = self.0.iter().filter(|(address_type, _)| address_type == wanted_type);
-        let on_network = of_type.filter(|(_, address)| address.starts_with(|c: char| c == '[' || c.is_ascii_digit()));
-        // An interface may follow the port.
-        on_network.filter_map(|(_, address)| address.rsplit_once(':')?.1.split('%').next()?.parse().ok()).collect()
-    }
-
-    fn tcp_ports(&self) -> BTreeSet<u16> {
-        self.ports("Stream")
-    }
-
-    /// The TCP ports on all addresses of the host, which no other program can share.
-    fn wildcard_ports(&self) -> BTreeSet<u16> {
-        let is_wildcard = |address: &str| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
-        Self(self.0.iter().filter(|(_, address)| is_wildcard(address)).cloned().collect()).tcp_ports()
-    }
-
-    fn has_port(&self) -> bool {
-        !self.tcp_ports().is_empty() || !self.ports("Datagram").is_empty()
-    }
-}
-
-pub(super) fn list_ports(ports: &BTreeSet<u16>) -> String {
-    Vec::from_iter(ports.iter().map(u16::to_string)).join(" and ")
-}
-
-/// The TCP ports on which an active socket unit does not listen. A daemon-reload closes the old port of a changed
-/// socket without opening the new one, and the unit stays active.
-pub(super) async fn lost_ports(
-    unit: &SystemdUnit,
-    session: bool,
-    manager: &ServiceManager,
-) -> Result<BTreeSet<u16>, Fault> {
-    if !unit.id.ends_with(".socket") || unit.active != ActiveState::Active {
-        return Ok(BTreeSet::new());
-    }
-    let wanted = Addresses(manager.listen_addresses(&unit.id).await?).tcp_ports();
-    if wanted.is_empty() {
-        return Ok(wanted);
-    }
-    for (property, default) in LISTENER_DEFAULTS {
-        if manager.type_property(&unit.id, property).await?.is_some_and(|value| value != default) {
-            return Ok(BTreeSet::new());
-        }
-    }
-    let listeners = run_blocking(TcpListeners::read).await??;
-    // Another program may have the port. systemd keeps its own listeners open even while their service runs.
-    let of_systemd = if session { None } else { listeners.ports_of(SYSTEMD_PID) };
-    Ok(&wanted - &of_systemd.unwrap_or_else(|| listeners.ports()))
-}
 
 #[derive(Debug)]
 struct PortSocket {
@@ -151,11 +89,15 @@ impl<'a> PortSockets<'a> {
     /// Why sshd does not listen on the ports of its configuration. Not every distribution has a generator for them.
     pub(super) async fn ignored_ssh_ports(&self) -> Result<Option<String>, Fault> {
         let Some(PortSocket { name, .. }) = self.ssh_socket() else { return Ok(None) };
-        let wanted = match self.sshd_config().await? {
-            Ok(config) => config.ports(),
+        let config = match self.sshd_config().await? {
+            Ok(config) => config,
             Err(error) => return Ok(Some(format!("mgmt cannot compare sshd's ports with those of {name}: {error}"))),
         };
-        let actual = self.addresses(name).await?.tcp_ports();
+        let addresses = self.addresses(name).await?;
+        if config.listens_on_chosen_addresses() && !addresses.wildcard_ports().is_empty() {
+            return Ok(Some(format!("sshd's ListenAddress is not in effect: {name} listens on all addresses")));
+        }
+        let (wanted, actual) = (config.ports(), addresses.tcp_ports());
         Ok((!wanted.is_empty() && wanted != actual).then(|| {
             let (wanted, actual) = (list_ports(&wanted), list_ports(&actual));
             format!("sshd's port {wanted} is not in effect: {name} listens on port {actual}")

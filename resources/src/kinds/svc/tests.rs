@@ -20,6 +20,9 @@ fn unit() -> SystemdUnit {
         source_path: None,
         triggered_by: Vec::new(),
         parts: std::collections::BTreeSet::new(),
+        part_of: Vec::new(),
+        started_at: std::time::UNIX_EPOCH,
+        state_stamp: 0,
         is_wanted: false,
         needs_reload: false,
         job: None,
@@ -242,6 +245,7 @@ fn svc(
     let unit = name::unit_name(name).unwrap();
     Ok(Svc {
         environment: EnvironmentFiles::of(&UnitFiles::default()),
+        links: KnownLinks::default(),
         desired: DesiredUnitState {
             state: value("state").map(|text| if text == "running" { RunState::Running } else { RunState::Stopped }),
             startup: value("startup")
@@ -315,7 +319,7 @@ fn a_unit_is_masked_across_boots() {
     let stopped = DesiredUnitState { state: Some(RunState::Stopped), ..masked };
     assert_eq!(decision_text(&stopped, &unit()), "is enabled, wanted masked; is running, wanted stopped");
     assert_eq!(built(&host(), "u", &[("startup", "masked")]).unwrap().relations.keeps[0].value, "masked");
-    let link = UnitFiles::of("u.service", false).mask_link("u.service");
+    let link = UnitFiles::of("u.service", false).link_directory().map(|directory| directory.join("u.service"));
     assert_eq!(link, Some("/etc/systemd/system/u.service".into()));
 }
 

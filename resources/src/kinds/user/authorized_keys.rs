@@ -58,6 +58,12 @@ fn without_comment(line: &str) -> Vec<&str> {
     words
 }
 
+/// The value of an option, such as `from`, before the key in a line.
+pub(crate) fn key_option(line: &str, name: &str) -> Option<String> {
+    let options = format!(",{}", without_comment(line).join(" ").to_ascii_lowercase());
+    Some(options.split_once(&format!(",{name}=\""))?.1.split('"').next()?.to_owned())
+}
+
 impl AuthorizedKeys {
     /// Leaves out the keys that sshd cannot read, and describes the first one. No key is removed then, because it may
     /// be the one that a damaged key should replace.
@@ -71,6 +77,11 @@ impl AuthorizedKeys {
             "key {number} is damaged, so it is not set and no key is removed. Copy it again as one line, and test it \
              with `ssh-keygen -lf FILE`"
         ))
+    }
+
+    /// Whether a wanted line has the same key and options.
+    pub(super) fn has_line_like(&self, line: &str) -> bool {
+        self.lines.iter().any(|wanted| without_comment(wanted) == without_comment(line))
     }
 
     /// The new text of the file and what changes, or `None` if it is as wanted.
@@ -112,6 +123,11 @@ pub fn fingerprint_and_comment(line: &[u8]) -> Option<(String, String)> {
     let comment = String::from_utf8_lossy(line).split_once(&*String::from_utf8_lossy(&key))?.1.trim().to_owned();
     let hash = ring::digest::digest(&ring::digest::SHA256, &BASE64_STANDARD.decode(&key).unwrap_or(key));
     Some((format!("SHA256:{}", BASE64_STANDARD_NO_PAD.encode(hash)), comment))
+}
+
+/// The fingerprint of the key in a line of an `authorized_keys` file.
+pub fn key_fingerprint(line: &str) -> Option<String> {
+    fingerprint_and_comment(line.as_bytes()).map(|(fingerprint, _)| fingerprint)
 }
 
 /// A change of the file with the keys.

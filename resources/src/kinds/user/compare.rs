@@ -38,6 +38,8 @@ pub(crate) struct Desired {
     pub(crate) create_home: Option<bool>,
     pub(crate) expires: Option<Expiry>,
     pub(crate) password: Option<PasswordHash>,
+    /// Takes the place of `password` with `update_password: on_create`.
+    pub(crate) initial_password: Option<PasswordHash>,
     pub(crate) authorized_keys: Option<AuthorizedKeys>,
     /// Why `authorized_keys` lacks a key that the graph lists. No key may be removed then.
     pub(crate) damaged_key: Option<String>,

@@ -51,13 +51,18 @@ The user is removed from supplementary groups that are not in `groups`, unless y
 
 ## Passwords and SSH keys
 
-`password` takes a hash, never plain text. The hash never appears in messages, plans or the process list.
+`password` takes a hash, never plain text. The hash never appears in messages, plans or the process list. The agent
+reverts a password that the user changes, unless you set `update_password: on_create`.
 
 `authorized_keys` are written to ~/.ssh/authorized_keys. Keys that you do not list are kept unless you set `exact_keys`.
 If the file has another line for a listed key, for example with different options, mgmt removes that line. Because sshd
 tries every line, an old line would bypass a new restriction. To allow one key with two sets of options, such as
 `from=`, list it twice. The user owns ~/.ssh (mode 0700) and authorized_keys (0600). When writing keys, mgmt does not
 follow symlinks inside the home directory.
+
+By default, sshd also reads ~/.ssh/authorized_keys2, and `AuthorizedKeysFile` can name other files. mgmt does not edit
+those. With `exact_keys`, the host is WARNING while one of them has an unlisted key. mgmt also warns if sshd does not
+read ~/.ssh/authorized_keys at all, or ignores it because everyone can write the home directory.
 
 A malformed key, such as one wrapped by a mail client, is skipped with a warning. While a declared key is malformed,
 mgmt applies the user's other settings, removes no keys, and marks the resource as failed. A malformed key does not
@@ -77,9 +82,10 @@ root is never removed.
 
 ## LDAP and other directory services
 
-A user that getent finds only in a directory service counts as existing. mgmt manages only that user's membership in
-local groups: `groups` and `append` apply to /etc/group, and `state: absent` removes the user from all local groups. If
-any other parameter differs, or the user is not in a listed group of the directory, the resource fails.
+A user that getent finds only in a directory service counts as existing. mgmt manages only that user's SSH keys and
+membership in local groups. `authorized_keys` need an existing home directory. `groups` and `append` apply to
+/etc/group. `state: absent` removes the user from all local groups, and turns the declared keys into remnants. If any
+other parameter differs, or the user is not in a listed group of the directory, the resource fails.
 
 getent reports an unreachable directory as a missing account, so mgmt remembers every user and group that a directory
 has returned on this host. If that account goes missing, mgmt does not create a local account, which would hide the
@@ -168,6 +174,12 @@ static FIELDS: &[ParamInfo] = &[
          before a hash locks the password.",
     ),
     field(
+        "update_password",
+        ParamType::Choice(&["always", "on_create"]),
+        "always",
+        "With `on_create`, `password` is set only for a new user, who can then change it.",
+    ),
+    field(
         "expires",
         ParamType::Text,
         "unchanged; a new user gets the distribution's default",
@@ -201,6 +213,11 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     }
     let host = HostRef(Arc::clone(context.host));
     let mut relations = relations(&name, absent, &desired);
+    if let (Some(login), Some(password)) = (&mut relations.login, &desired.initial_password)
+        && matches!(host.accounts.local_user(&name), Ok(None))
+    {
+        login.password = Some(PasswordState::of(password));
+    }
     relations.has_unknown_objects = !absent && desired.damaged_key.is_some();
     relations.objects = super::objects::objects(&name, absent, &desired, context.host);
     relations.also_writes = ["/etc/passwd", "/etc/shadow", "/etc/group"].map(Into::into).into();
@@ -266,7 +283,11 @@ fn parse_secrets(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Desir
         or_problem("exact_keys", "needs authorized_keys, which are not given".to_owned());
     }
     let damaged_key = authorized_keys.as_mut().and_then(authorized_keys::AuthorizedKeys::remove_damaged);
-    Desired { password, expires, authorized_keys, damaged_key, ..Desired::default() }
+    let (password, initial_password) = match params.text("update_password").as_deref() {
+        Some("on_create") => (None, password),
+        _ => (password, None),
+    };
+    Desired { password, initial_password, expires, authorized_keys, damaged_key, ..Desired::default() }
 }
 
 /// Checks the name or number of a group, and reports a problem with it.

@@ -31,6 +31,7 @@ pub(super) fn without_directory_groups(user: &str, desired: Desired, accounts: &
 /// The commands that repair these differences. `None` if one of them is not about supplementary groups.
 pub(super) fn commands(user: &str, differences: &[UserDifference]) -> Option<Vec<AccountCommand>> {
     let (present, wanted) = match differences {
+        [] => return Some(Vec::new()),
         [UserDifference::Groups { actual, wanted }] => (&actual[..], wanted),
         [UserDifference::NotInGroups(wanted)] => (&[][..], wanted),
         _ => return None,

@@ -1,6 +1,5 @@
 //! The things of an account, and the repairs that end one key, one membership, or its logins.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -14,26 +13,29 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::system::accounts::config_files::{ConfigFiles as _, PresentFiles};
 use mgmt_host::system::accounts::database::AccountUser;
+use mgmt_host::system::accounts::directory::AccountName;
 use mgmt_host::system::accounts::editing::AccountCommand;
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
-use mgmt_host::system::accounts::sshd_config::{self, SshdClient, SshdConfig};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::files::paths_in;
 use mgmt_host::{HostRef, HostServices};
 
-use super::authorized_keys::{KeyRemoval, fingerprint_and_comment};
+use super::authorized_keys::{KeyRemoval, fingerprint_and_comment, key_option};
 use super::compare::{ACCESS_ENDED_DAY, Desired};
+use super::key_files::KeyFiles;
+use super::password::parse_expiry;
 use super::ssh_directory;
 use crate::kind::{BuiltResource, ResourceRelations};
 use crate::objects::{DeclaredObjects, Evidence, ManagedObject, Presence, PruneRule, Remedy};
 use crate::traits::KindTraits;
 
+pub use super::authorized_keys::key_fingerprint;
+pub(crate) use super::key_files::DEFAULT_KEY_FILES;
+
 /// Lower numbers belong to the system.
 const FIRST_PERSON: u32 = 1000;
 const NOBODY: u32 = 65534;
 const SECONDS_PER_DAY: u64 = 86_400;
-/// sshd's default for `AuthorizedKeysFile`.
-pub(crate) const DEFAULT_KEY_FILES: [&str; 2] = [".ssh/authorized_keys", ".ssh/authorized_keys2"];
 /// The name in the saved state of the expiry date that a pruned account had.
 const EARLIER_EXPIRY: &str = "expiry";
 
@@ -52,7 +54,8 @@ pub(super) fn objects(name: &str, absent: bool, desired: &Desired, host: &HostSe
         ("home", desired.home.is_some()),
         (ManagedObject::PRIMARY_GROUP, desired.group.is_some() || desired.gid.is_some()),
     ]);
-    let gives_access = desired.password.is_some() || desired.authorized_keys.is_some();
+    let gives_access =
+        desired.password.is_some() || desired.initial_password.is_some() || desired.authorized_keys.is_some();
     let rule = if gives_access { PruneRule::Always } else { PruneRule::IfCreated };
     let login = ManagedObject::new(format!("the login of {name}"), Evidence::Login(user()), rule);
     let keys = desired.authorized_keys.iter().flat_map(|keys| &keys.lines).filter_map(|line| {
@@ -60,7 +63,11 @@ pub(super) fn objects(name: &str, absent: bool, desired: &Desired, host: &HostSe
         let label = format!("the key {fingerprint} of {name}");
         let comment = blank_secrets(&comment).to_string();
         let key = ManagedObject::new(label, Evidence::Key { user: user(), fingerprint, comment }, PruneRule::Always);
-        Some(key.with_settings([(ManagedObject::FORCED_COMMAND, has_forced_command(line))]))
+        Some(key.with_settings([
+            (ManagedObject::FORCED_COMMAND, has_forced_command(line)),
+            (ManagedObject::SOURCE_LIMIT, has_source_limit(line)),
+            (ManagedObject::EXPIRED_KEY, is_expired_key(line)),
+        ]))
     });
     let groups = desired.groups.iter().flatten().map(|group| {
         let group = group_name(group, host);
@@ -76,6 +83,19 @@ pub(super) fn objects(name: &str, absent: bool, desired: &Desired, host: &HostSe
 /// Whether the key in this line gives no shell.
 pub(crate) fn has_forced_command(line: &str) -> bool {
     line.contains("command=\"")
+}
+
+/// Whether the key in this line works only from some addresses.
+pub(crate) fn has_source_limit(line: &str) -> bool {
+    key_option(line, "from").is_some_and(|patterns| patterns != "*")
+}
+
+/// Whether the day in the key's `expiry-time` has begun.
+pub(crate) fn is_expired_key(line: &str) -> bool {
+    let day = |time: String| {
+        parse_expiry(&format!("{}-{}-{}", time.get(..4)?, time.get(4..6)?, time.get(6..8)?)).ok().flatten()
+    };
+    key_option(line, "expiry-time").and_then(day).is_some_and(has_begun)
 }
 
 /// Whether the number is one for people, and not for root or a service.
@@ -137,18 +157,24 @@ fn is_in_second_key_file(user: &AccountUser, fingerprint: &str, host: &HostServi
     if !keys.lines().any(|line| key_fingerprint(line).is_some_and(|key| key == fingerprint)) {
         return false;
     }
-    let Ok(Some(config)) = SshdConfig::read(&host.machine.path(sshd_config::MAIN_FILE), &PresentFiles) else {
-        return true;
-    };
-    let groups = BTreeSet::from_iter(user.groups.iter().filter_map(|gid| host.accounts.group_name(*gid)));
-    [false, true].into_iter().any(|meets_other_criteria| {
-        let client = SshdClient { user: &user.name, groups: &groups, meets_other_criteria };
-        config.arguments("authorizedkeysfile", client).is_none_or(|files| files.iter().any(|it| it.ends_with(file)))
-    })
+    KeyFiles::of(user, host).is_none_or(|files| files.paths.contains(&user.home.join(file)))
+}
+
+/// The local user, or the one from a directory service that mgmt has seen on this host. May block.
+fn key_owner(name: &str, host: &HostServices) -> Result<Option<AccountUser>, Fault> {
+    let local = host.accounts.local_user(name)?;
+    if local.is_some() || !host.accounts.directory_records.contains(AccountName::User(name))? {
+        return Ok(local);
+    }
+    let user = host.accounts.remote_user(name)?;
+    user.map(Some).ok_or_else(|| Fault::new(format!("the directory service does not return the user {name}")))
 }
 
 pub(crate) fn presence(evidence: &Evidence, host: &HostServices) -> Result<Presence, Fault> {
-    let user = evidence.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten();
+    let user = match evidence {
+        Evidence::Key { user, .. } => key_owner(user, host)?,
+        _ => evidence.account().map(|name| host.accounts.local_user(name)).transpose()?.flatten(),
+    };
     let is_there = match (evidence, user) {
         // The user may come from a directory service.
         (Evidence::Member { user, group }, None) => {
@@ -172,9 +198,9 @@ pub(crate) fn presence(evidence: &Evidence, host: &HostServices) -> Result<Prese
     Ok(if is_there { Presence::Intact } else { Presence::Gone })
 }
 
-/// The file with the keys of a local user.
+/// The file with the keys of a user. May block.
 pub fn keys_file(name: &str, host: &HostServices) -> Option<PathBuf> {
-    Some(host.accounts.local_user(name).ok()??.home.join(ssh_directory::DIRECTORY).join(ssh_directory::FILE))
+    Some(ssh_directory::file_of(&key_owner(name, host).ok()??))
 }
 
 /// The number of processes of a user other than root; `None` if there are none, or if that cannot be told.
@@ -246,12 +272,15 @@ impl Resource for AccessEnd {
                 AccountCommand::new("gpasswd").arg("-d").arg(&account).arg("--").arg(group_name(&group, &host)),
                 "removed",
             ),
-            (_, None) => return Ok(Applied::Unchanged),
-            (Evidence::Key { fingerprint, .. }, Some(user)) => {
-                let keys = KeyRemoval(fingerprint);
-                run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
-                return Ok(Applied::changed("removed"));
+            (Evidence::Key { fingerprint, .. }, _) => {
+                return run_blocking(move || {
+                    let Some(user) = key_owner(&account, &host)? else { return Ok(Applied::Unchanged) };
+                    ssh_directory::write(&user, &KeyRemoval(fingerprint), &host.safety, cause)?;
+                    Ok(Applied::changed("removed"))
+                })
+                .await?;
             }
+            (_, None) => return Ok(Applied::Unchanged),
             _ => {
                 save_present_expiry(&account, &host)?;
                 (
@@ -263,9 +292,4 @@ impl Resource for AccessEnd {
         host.accounts.run_command(&command, &context.stop, Ok).await?;
         Ok(Applied::changed(summary))
     }
-}
-
-/// That of the key in a line of such a file.
-pub fn key_fingerprint(line: &str) -> Option<String> {
-    fingerprint_and_comment(line.as_bytes()).map(|(fingerprint, _)| fingerprint)
 }

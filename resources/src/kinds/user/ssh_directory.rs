@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::ContentChange;
 use mgmt_host::safety::Safeguards;
@@ -52,6 +52,10 @@ pub(super) fn planned_change(user: Option<&AccountUser>, keys: Option<&Authorize
     let before = if let Some(user) = user { read(user).ok()?.1.text } else { Vec::new() };
     let after = if let Some(keys) = keys { Some(keys.new_text(&before)?.0) } else { None };
     (!before.is_empty() || after.is_some()).then_some(ContentChange { before: Some(before), after, hidden: true })
+}
+
+pub(super) fn file_of(user: &AccountUser) -> PathBuf {
+    user.home.join(DIRECTORY).join(FILE)
 }
 
 /// Describes how the keys differ from the wanted ones.

@@ -106,7 +106,7 @@ impl AccessComparison<'_> {
         // The accounts that certainly have a right before the plan, provided that nobody can have it afterwards.
         let last_losers = |right: &dyn Fn(&str, AccountAccess) -> Certainty| {
             let is_gone = after.iter().all(|(name, access)| right(name, *access) == Certainty::No);
-            let holders = before.iter().filter(|(name, access)| right(name, **access) == Certainty::Yes);
+            let holders = before.iter().filter(|(name, access)| right(name, **access) >= Certainty::Restricted);
             Some(some_of(holders.map(|(name, _)| name))).filter(|names| is_gone && !names.is_empty())
         };
         let of_operator = |name: &str, certainty| if self.operator == Some(name) { certainty } else { Certainty::No };
@@ -120,6 +120,12 @@ impl AccessComparison<'_> {
         if let Some(names) = last_losers(&|_, access| access.is_administrator()) {
             let text = format!("no local account could log in over SSH and become root{cause}. Now, {names} can");
             return Some(Finding::Lockout(text));
+        }
+        let best = |accounts: &BTreeMap<String, AccountAccess>| accounts.values().map(|it| it.is_administrator()).max();
+        if (best(before), best(&after)) == (Some(Certainty::Yes), Some(Certainty::Restricted)) {
+            let text =
+                "every administrator's SSH key would be limited by `from=`. Make sure that it lists your address";
+            return Some(Finding::Warning(text.to_owned()));
         }
         let names = last_losers(&|name, access| if name == ROOT { Certainty::No } else { access.sudo })?;
         Some(Finding::Warning(format!("no local account would have sudo any longer. Now, {names} can use it")))

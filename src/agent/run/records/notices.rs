@@ -168,8 +168,11 @@ impl TerminalNotices {
     /// Whether the repair has saved what it replaced. A new file may be removed, and saved, before anything is written.
     fn has_copy(&self, change: &RevertedChange) -> bool {
         let Some(path) = &change.path else { return false };
-        let (versions, real) = (UndoStore::in_directory(&self.state_directory).versions(), &mut RealPaths::default());
-        let mut recent = versions.iter().flatten().filter(|version| version.replaced_at >= change.repair_start);
+        let stores =
+            [UndoStore::in_directory(&self.state_directory), UndoStore::for_secret_edits(&self.state_directory)];
+        let (versions, real) = (stores.map(|store| store.versions()), &mut RealPaths::default());
+        let mut recent =
+            versions.iter().flatten().flatten().filter(|version| version.replaced_at >= change.repair_start);
         let has_contents = |version: &KeptVersion| version.stored.symlink_metadata().is_ok_and(|copy| copy.len() > 0);
         recent.any(|version| is_within(&version.path, path, real) && has_contents(version))
     }

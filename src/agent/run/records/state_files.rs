@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use mgmt_host::safety::data_records::DataRecords;
+use mgmt_host::safety::failed_jobs::FailedJobs;
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::files::state::StateError;
 
@@ -38,6 +39,7 @@ pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
     ApplyStore::for_ssh(directory).file().refuse_newer()?;
     RestoredAccess::in_directory(directory).file().refuse_newer()?;
     DataRecords::in_directory(directory).refuse_newer()?;
+    FailedJobs::in_directory(directory).refuse_newer()?;
     RemovalGuard::in_directory(directory).refuse_newer()
 }
 
@@ -96,6 +98,7 @@ mod tests {
         check(top, &deploy.labels_file(), REFUSED, REFUSED);
         check(top, &LedgerFile::in_directory(top).file(), ABSENT, ABSENT);
         check(top, &InstalledSite::file(top), ABSENT, ABSENT);
+        check(top, &FailedJobs::in_directory(top).file("a.service"), ABSENT, ABSENT);
         check(top, &RetentionLimits::file(top), ABSENT, ABSENT);
         check(top, &HostIndex::file::<HostIndex>(top), ABSENT, ABSENT);
         check(top, &HostIndex::file::<HostIndex>(&top.join("apply")), ABSENT, ABSENT);

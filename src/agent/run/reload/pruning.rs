@@ -74,6 +74,8 @@ impl Agent {
         let is_site_refused = self.site_watch.rejected_site.is_some();
         let given =
             self.control.prune_options(PruneOptions { occasion, is_site_refused, ..self.settings.prune.clone() });
+        let is_deployed_rollback = self.control.deploys.state().active().is_some_and(|manifest| manifest.is_rollback());
+        let given = PruneOptions { is_deployed_rollback, ..given };
         let pruner = &self.control.pruner;
         block_in_place(|| {
             self.settle_ledger_before_load();

@@ -118,6 +118,12 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
              applies these values, such as `{login: false}`.",
         ),
         key_doc(
+            "access.entries",
+            "",
+            "Each set whose entries grant access, with the set that revokes an entry, as in `{member_of: \
+             not_member_of}`. An entry that is removed from the first set becomes a remnant.",
+        ),
+        key_doc(
             "access.unless",
             "",
             "Resources that grant no access: a regular expression for each parameter, as in `{action: deny}`.",

@@ -212,7 +212,7 @@ impl ManifestReader<'_> {
     }
 
     fn access(&mut self, node: YamlNode<'_>) -> AccessRule {
-        self.section(Some(node), "unless revoke");
+        self.section(Some(node), "unless revoke entries");
         let mut rule = AccessRule::default();
         for (name, text, place) in self.parameter_values(node.get("unless")) {
             match LinePattern::expression(&text).and_then(|_| LinePattern::expression(&format!("^(?:{text})$"))) {
@@ -231,6 +231,16 @@ impl ManifestReader<'_> {
                 self.report(place, format!("revoke cannot set {name} to '{}'", Printable(&text)), hint);
             }
             rule.revoke.push((name, text));
+        }
+        for (granting, revoking, place) in self.parameter_values(node.get("entries")) {
+            let is_set =
+                |name: &str| self.parameters.iter().any(|it| it.name == name && it.value_type == ValueType::Set);
+            if !is_set(&granting) || !is_set(&revoking) {
+                let hint =
+                    "pair the list that grants with the list that revokes, as in `entries: {member_of: not_member_of}`";
+                self.report(place, "entries has to name two parameters of the type `set`".to_owned(), hint);
+            }
+            rule.entries.push((granting, revoking));
         }
         rule
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_engine::graph::meta::Meta;
 use mgmt_host::system::paths::RealPaths;
-use mgmt_resources::kind::ResourceRelations;
+use mgmt_resources::kind::{ResourceRelations, Secrecy};
 
 use crate::assemble::claims::real_paths_of;
 use crate::assemble::model::BuiltDeclarations;
@@ -64,7 +64,12 @@ pub(super) fn mark_editors(declarations: &mut BuiltDeclarations<'_>) {
             files.add(path, declared.note.has_only_known_secrets && declared.note.waits_for.is_none());
         }
     }
-    for (declared, built) in declarations.declared.iter_mut().zip(&declarations.built) {
+    for (declared, built) in declarations.declared.iter_mut().zip(&mut declarations.built) {
+        built.relations.secrecy = match declared.meta.sensitive {
+            true if declared.note.has_only_known_secrets => Secrecy::HasSecret,
+            true => Secrecy::Explicit,
+            false => Secrecy::NotSensitive,
+        };
         files.mark(&mut declared.meta, &built.relations);
     }
 }

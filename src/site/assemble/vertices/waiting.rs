@@ -43,7 +43,7 @@ impl Resource for WaitingResource {
 
     async fn apply(&self, drift: Self::Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let done = match drift.apply(context.clone()).await? {
-            Applied::Changed { summary, .. } => Some(summary.into_owned()),
+            Applied::Changed { summary, .. } | Applied::Noted(summary) => Some(summary.into_owned()),
             Applied::Unchanged | Applied::Deferred { .. } => None,
         };
         Ok(Applied::Deferred { deferral: self.reason.clone(), done })

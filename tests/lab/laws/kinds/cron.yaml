@@ -40,6 +40,15 @@ cases:
   prints: root /root /root /bin/sh 100%
   except: {rest: Each run of the job is an event., going_back: The judge reads what the job has written.}
   pruned: {judge: timer, prints: none inactive}
+- name: the job reads /etc/environment, and leaves its background process running
+  before: echo WORD=inherited >>/etc/environment
+  declare: {cmd: '(sleep 0.5; echo first $WORD >/run/said) &'}
+  judge: rm -f /run/said; systemctl start mgmt-it 2>/dev/null && sleep 1.5 && cat /run/said
+  prints: first inherited
+  states: [{declare: {cmd: echo second >/run/said}, prints: second}]
+  reboot: true
+  except: {rest: Each run of the job is an event., interruption: The judge starts the job without its timer.}
+  pruned: {judge: timer, prints: none inactive}
 - name: an entry in a crontab
   declare: {crontab: true}
   judge: crontab -l | grep -vE 'ops|other'

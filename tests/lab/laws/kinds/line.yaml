@@ -14,6 +14,14 @@ cases:
   states: [{declare: {line: Port 80}, prints: Port 80 UsePAM yes Match User a Port 9}]
   damages: [sed -i s/2222/1/ /srv/etc/conf, sed -i '2a Port 3' /srv/etc/conf]
   absent: {prints: UsePAM yes Match User a Port 9}
+- name: a key that a later section has too
+  before: printf '[server]\nport=1\n[dump]\nsize=16\n' >/srv/etc/conf
+  declare: {line: size=64, starts: size=, below: '[server]'}
+  kept: grep -A1 dump /srv/etc/conf
+  prints: '[server] size=64 port=1 [dump] size=16'
+  damages: [sed -i /size=64/d /srv/etc/conf]
+  absent: {prints: '[server] port=1 [dump] size=16'}
+  pruned: {prints: '[server] port=1 [dump] size=16'}
 - name: a line that has replaced a comment is pruned
   before: sed -i '1{h;d}; 2G' /srv/etc/conf
   declare: {line: Port 2222, match: '^#?Port ', above: 'Match '}

@@ -39,6 +39,29 @@ cases:
   expect: failure
   run_says: /dev/missing
   prints: unmounted
+- name: an option that the kernel does not list as missing
+  before: "apply 'mount: [{name: it, path: /srv/data, device: tmpfs, fstype: tmpfs}]'"
+  declare: {options: [nr_inodes=77]}
+  judge: findmnt -no OPTIONS -M /srv/data | grep -o 'nr_inodes=77'
+  prints: nr_inodes=77
+  reboot: true
+  except: {going_back: A remount cannot unset this option., pruning: The case of a new mount covers it.}
+- name: an option that a remount ignores is reported as pending
+  before: "apply 'mount: [{name: it, path: /srv/data, device: tmpfs, fstype: tmpfs, options: [size=1m, nodev]}]'"
+  declare: {options: [size=1m, nodev, mode=0700]}
+  run_says: mode=0700 may take effect only at the next mount
+  prints: nodev size=1024k tmpfs size=1m,nodev,mode=0700
+  except: {interruption: The remount changes nothing., pruning: The case of a new mount covers it.}
+- name: a mistyped option does not reach fstab
+  before: "apply 'mount: [{name: it, path: /srv/data, device: tmpfs, fstype: tmpfs, options: [size=1m, nodev]}]'"
+  declare: {options: [size=1m, nodev, noatme]}
+  expect: failure
+  run_says: tmpfs rejects the option noatme
+- name: a mistyped option of an entry that is not mounted
+  declare: {state: in_fstab, options: [noauto, x-systemd.device-timeout=5, sizee=1m]}
+  expect: failure
+  run_says: tmpfs rejects the option sizee=1m
+  prints: unmounted
 - name: a bind mount by hand
   before: mount --bind /srv/one /srv/data
   declare: {device: /srv/link/one, fstype: none, options: [bind], persist: false}

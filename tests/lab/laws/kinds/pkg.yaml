@@ -15,6 +15,14 @@ defaults:
   recovery: rm /run/busy
   not_restored: pkg[
 cases:
+- name: a dependency that is declared outlasts autoremove
+  before: apt-get install -qq shop; apt-get remove -qq shop
+  declare: {name: db}
+  # The mark notifies nothing.
+  beside: {noop: [{name: beside}]}
+  judge: apt-get -s autoremove | grep -c 'Remv db'; version db
+  prints: 0 2
+  except: {interruption: One write sets the mark., going_back: The mark stays.}
 - name: a version on hold
   before: apt-get install -qq manual
   declare: {name: db, state: '1', hold: true}

@@ -35,6 +35,19 @@ cases:
   absent: {prints: ''}
   revoked: {judge: "can shop first; sql \"SELECT 'kept' FROM pg_roles WHERE rolname = 'shop'\"", prints: kept}
 
+- name: a membership that is removed from the list
+  before: |
+    site() { printf '{prune: lab, resources: {postgresql_user: [{name: shop, password: first, member_of: [%s]}]}}' "$1" >/srv/members.yaml; }
+    site 'staff, pg_monitor'; mgmt apply /srv/members.yaml
+    site pg_monitor; mgmt apply /srv/members.yaml >/run/said 2>&1
+    grep 'staff.*still grants access' /run/said
+    eval "$(grep -oP 'mgmt prune (?!--keep)[^`]*' /run/said | head -1) --yes"
+    mgmt apply /srv/members.yaml >/run/said 2>&1; if grep 'grants access' /run/said; then false; fi
+  declare: {password: first, member_of: [pg_monitor]}
+  expect: same
+  prints: login monitor
+  except: {pruning: Its preparation prunes.}
+
 - name: the role with which mgmt connects
   declare: {name: postgres, superuser: true}
   expect: same

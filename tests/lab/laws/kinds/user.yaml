@@ -58,6 +58,7 @@ cases:
   prints: refused bob:700 bob:600 desk
   damages: [cat /srv/key.pub >>~bob/.ssh/authorized_keys, rm -r ~bob/.ssh]
   except: {interruption: One rename replaces the keys.}
+  not_restored: null
 - name: the former primary group lists the user too
   before: useradd -g sudo -G sudo bob
   declare: {group: web, groups: []}

@@ -17,8 +17,8 @@ use super::compare::{has_same_contents, other_attributes};
 use super::entry::EarlierState;
 use super::stamps::read_stamps;
 use super::{
-    DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX, copy_path, is_node_copy,
-    security,
+    DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX, copy_path, in_place_marker,
+    is_node_copy, security,
 };
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::copy_entry;
@@ -114,8 +114,14 @@ impl PathRestorer {
         if !is_back {
             let (path, stored) = (path.to_owned(), copy.to_owned());
             let version = KeptVersion { replaced_at: UNIX_EPOCH, path, stored, strayed_at: None };
-            version
-                .put_back(usable, |directory, name, replace| self.displace(directory, name, &version.path, replace))?;
+            if in_place_marker(&self.directory, &version.path).exists() && version.can_overwrite() {
+                self.keep_before_overwrite(&entry, &version.path)?;
+                version.overwrite()?;
+            } else {
+                version.put_back(usable, |directory, name, replace| {
+                    self.displace(directory, name, &version.path, replace)
+                })?;
+            }
         }
         let mut differences = other_attributes(copy, present)?;
         differences.extend(if_present(std::fs::read_to_string(copy.with_extension(DIFFERENCE_ENDING)))?);
@@ -173,15 +179,27 @@ impl PathRestorer {
         if !has_data || self.is_expendable(&file, path) {
             return replace();
         }
-        let mut places = (self.micros..).map(|micros| self.store.place_of(path, micros));
-        let is_free = |place: &io::Result<PathBuf>| !place.as_ref().is_ok_and(|place| place.symlink_metadata().is_ok());
-        let place = places.find(is_free).expect("the times do not end")?;
+        let place = self.free_place(path)?;
         // With a link, a program that has the file open writes on into the kept one.
         if fs::linkat(directory, name, CWD, &place, AtFlags::empty()).is_err() {
             self.keep_copy(directory, name, path, &place)?;
         }
         replace().inspect_err(|_| drop(std::fs::remove_file(&place)))?;
         self.kept.borrow_mut().insert(path.to_owned());
+        Ok(())
+    }
+
+    fn free_place(&self, path: &Path) -> io::Result<PathBuf> {
+        let mut places = (self.micros..).map(|micros| self.store.place_of(path, micros));
+        let is_free = |place: &io::Result<PathBuf>| !place.as_ref().is_ok_and(|place| place.symlink_metadata().is_ok());
+        places.find(is_free).expect("the times do not end")
+    }
+
+    fn keep_before_overwrite(&self, entry: &ResolvedEntry, path: &Path) -> io::Result<()> {
+        if !self.is_expendable(&entry.pinned_path(), path) {
+            self.keep_copy(entry.directory(), entry.name(), path, &self.free_place(path)?)?;
+            self.kept.borrow_mut().insert(path.to_owned());
+        }
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use super::leftovers::set_aside;
 use super::paths::PathRestorer;
 use super::reloads::may_have_reloaded;
 use crate::system::blocking::run_blocking;
+use crate::system::systemd::unit_files::is_read_by_systemd;
 use crate::system::tools::Tool;
 
 /// Longer than systemd waits for a unit to stop and to start.
@@ -143,7 +144,9 @@ async fn reload_managers(entries: &[EarlierState]) -> Vec<Result<(), Fault>> {
     let is_in_session = |entry: &EarlierState| match entry {
         EarlierState::Unit(unit) => Some(unit.session),
         _ => {
-            (entry.subject().1 == Path::new("/etc/fstab") && Path::new("/run/systemd/system").exists()).then_some(false)
+            let path = entry.subject().1;
+            let is_fstab = path == Path::new("/etc/fstab") && Path::new("/run/systemd/system").exists();
+            (is_fstab || is_read_by_systemd(&path)).then_some(false)
         }
     };
     let sessions: BTreeSet<_> = entries.iter().filter_map(is_in_session).collect();

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
@@ -21,7 +22,7 @@ use super::prune::PARTIAL_ENDING;
 use super::{KeptVersion, PATH_LINK, UndoStore, VERSION_BYTES_MIN, remove_stored};
 use crate::system::checksum::short_digest;
 use crate::system::files::fsync::{FsyncBatcher, SINGLE_SYNCS_MAX};
-use crate::system::files::{create_private_directories, if_present, sync_directory};
+use crate::system::files::{create_private_directories, if_present, in_place, sync_directory};
 use crate::system::paths::resolver::ResolvedEntry;
 
 /// A longer name leaves no room for the times. Its versions have an empty name, and a folder of their own.
@@ -304,6 +305,38 @@ impl KeptVersion {
             self.put_back(None, |directory, name, replace| change.replacing(directory, name, &self.path, replace));
         change.finish();
         result
+    }
+
+    /// Like [`restore`](Self::restore), but keeps the inode of the present file, if there is one.
+    ///
+    /// # Errors
+    /// As for `restore`.
+    pub fn restore_in_place(&self, change: &UndoChange<'_>) -> io::Result<()> {
+        if !self.can_overwrite() {
+            return self.restore(change);
+        }
+        change.keep_copy(&self.path);
+        change.finish();
+        self.overwrite()
+    }
+
+    /// Whether both the version and the present entry are regular files.
+    pub(in crate::safety) fn can_overwrite(&self) -> bool {
+        [&self.stored, &self.path].iter().all(|path| path.symlink_metadata().is_ok_and(|file| file.is_file()))
+    }
+
+    /// Gives the present file the version's contents, owner and mode.
+    pub(in crate::safety) fn overwrite(&self) -> io::Result<()> {
+        let entry = ResolvedEntry::of(&self.path)?;
+        let file = in_place::open(entry.directory(), entry.name())?;
+        let version = File::open(&self.stored)?;
+        let (present, wanted) = (file.metadata()?, version.metadata()?);
+        // Meanwhile, only those may read it who may read both versions.
+        file.set_permissions(Permissions::from_mode(present.mode() & wanted.mode()))?;
+        in_place::overwrite(&file, &version)?;
+        std::os::unix::fs::fchown(&file, Some(wanted.uid()), Some(wanted.gid()))?;
+        file.set_permissions(wanted.permissions())?;
+        file.sync_all()
     }
 
     /// Prepares a copy, or a hard link to `original`. `around` gets the present entry, and the step that replaces it.

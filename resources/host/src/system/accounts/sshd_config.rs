@@ -42,6 +42,11 @@ impl SshdSetting {
         };
         (!keyword.starts_with('#')).then_some(setting)
     }
+
+    /// Whether it is outside of `Match` blocks.
+    pub const fn is_global(&self) -> bool {
+        self.conditions.is_empty()
+    }
 }
 
 /// A connection, as `Match` lines see it.
@@ -59,6 +64,11 @@ fn matches_list<'n>(list: &str, names: impl Iterator<Item = &'n str> + Clone) ->
     list.split(',').any(matches) && !list.split(',').filter_map(|pattern| pattern.strip_prefix('!')).any(matches)
 }
 
+/// Whether a list of addresses or hosts leaves out no ordinary client.
+fn is_everywhere(list: &str) -> bool {
+    !list.contains('!') && list.split(',').any(|pattern| ["*", "0.0.0.0/0"].contains(&pattern))
+}
+
 impl SshdClient<'_> {
     fn is_in_groups(&self, list: &str) -> bool {
         matches_list(list, self.groups.iter().map(String::as_str))
@@ -69,6 +79,7 @@ impl SshdClient<'_> {
             ("all", _) => true,
             ("user", Some(list)) => matches_list(list, [self.user].into_iter()),
             ("group", Some(list)) => self.is_in_groups(list),
+            ("address" | "host" | "localaddress", Some(list)) if is_everywhere(list) => true,
             _ => self.meets_other_criteria,
         })
     }
@@ -101,7 +112,21 @@ impl SshdConfig {
 
     /// The settings outside of `Match` blocks.
     pub fn global(&self) -> impl Iterator<Item = &SshdSetting> {
-        self.settings.iter().filter(|setting| setting.conditions.is_empty())
+        self.settings.iter().filter(|setting| setting.is_global())
+    }
+
+    pub fn in_match_blocks(&self) -> impl Iterator<Item = &SshdSetting> {
+        self.settings.iter().filter(|setting| !setting.is_global())
+    }
+
+    /// Whether there are `ListenAddress` lines, and none of them stands for all addresses.
+    pub fn listens_on_chosen_addresses(&self) -> bool {
+        let lines = self.global().filter(|setting| setting.keyword == "listenaddress");
+        let addresses: Vec<_> = lines.filter_map(|setting| setting.arguments.first()).collect();
+        let is_wildcard = |address: &&String| {
+            *address == "::" || ["0.0.0.0", "[::]", "*"].iter().any(|wildcard| address.starts_with(wildcard))
+        };
+        !addresses.is_empty() && !addresses.iter().any(is_wildcard)
     }
 
     /// The ports that `Port` and `ListenAddress` ask for. Empty if they leave that to the default.

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::config_files::{ConfigFiles, IncludeBudget};
 
@@ -18,18 +18,23 @@ pub enum FullSudo {
     WithOwnPassword,
 }
 
+/// A rule for all commands.
 #[derive(Debug)]
-struct Rule {
-    users: Vec<String>,
+pub struct SudoRule {
+    pub users: Vec<String>,
     /// `None` for `!ALL`.
-    grant: Option<FullSudo>,
+    pub grant: Option<FullSudo>,
+    pub file: PathBuf,
+    /// Its line, without a comment.
+    pub text: String,
 }
 
 #[derive(Debug, Default)]
 pub struct SudoPolicy {
     aliases: BTreeMap<String, Vec<String>>,
     /// Only the rules for all commands. The last one that matches wins.
-    rules: Vec<Rule>,
+    rules: Vec<SudoRule>,
+    files: BTreeSet<PathBuf>,
     /// The users of each rule that may allow all commands, but is not understood.
     unclear_rules: Vec<Vec<String>>,
     /// The users of each rule that allows any command.
@@ -54,10 +59,21 @@ fn logical_lines(text: &str) -> Vec<String> {
 }
 
 /// The path of an include directive, and whether it is a directory.
-fn include_of(line: &str) -> Option<(&str, bool)> {
+pub fn include_of(line: &str) -> Option<(&str, bool)> {
     let (directive, path) = line.strip_prefix(['@', '#'])?.split_once(char::is_whitespace)?;
     let is_directory = directive == "includedir";
     (is_directory || directive == "include").then(|| (path.trim().trim_matches('"'), is_directory))
+}
+
+/// Whether sudo skips a file with this name in an included directory.
+pub fn is_skipped_name(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.contains('.') || name.ends_with('~')
+}
+
+/// Whether the text has more than comments.
+pub fn has_statements(text: &str) -> bool {
+    !logical_lines(text).is_empty()
 }
 
 fn is_user_rule(line: &str) -> bool {
@@ -126,23 +142,21 @@ impl SudoPolicy {
         depth: usize,
     ) -> io::Result<()> {
         budget.spend(depth)?;
+        self.files.insert(path.to_owned());
         for line in logical_lines(&files.read(path)?.unwrap_or_default()) {
             let Some((included, is_directory)) = include_of(&line) else {
-                self.add_line(&line);
+                self.add_line(&line, path);
                 continue;
             };
             let included = path.with_file_name("").join(included);
             let mut paths = if is_directory { files.list(&included)? } else { vec![included] };
-            paths.retain(|path| {
-                let name = path.file_name().unwrap_or_default().to_string_lossy();
-                !is_directory || !(name.contains('.') || name.ends_with('~'))
-            });
+            paths.retain(|path| !is_directory || !is_skipped_name(path));
             paths.iter().try_for_each(|path| self.add_file(path, files, budget, depth + 1))?;
         }
         Ok(())
     }
 
-    fn add_line(&mut self, line: &str) {
+    fn add_line(&mut self, line: &str, file: &Path) {
         if let Some(options) = line.strip_prefix("Defaults") {
             // Without a space, the options are only for some users, hosts or commands.
             let is_global = options.starts_with(char::is_whitespace);
@@ -172,7 +186,12 @@ impl SudoPolicy {
             for command in commands(list).filter(|it| it.is_as_root && matches!(it.text, "ALL" | "!ALL")) {
                 let grant = if command.needs_password { FullSudo::WithOwnPassword } else { FullSudo::WithoutPassword };
                 let users = items(users).map(str::to_owned).collect();
-                self.rules.push(Rule { users, grant: (command.text == "ALL").then_some(grant) });
+                self.rules.push(SudoRule {
+                    users,
+                    grant: (command.text == "ALL").then_some(grant),
+                    file: file.to_owned(),
+                    text: line.to_owned(),
+                });
             }
         }
     }
@@ -210,9 +229,22 @@ impl SudoPolicy {
         self.granted_users.iter().any(|users| self.includes(users, (user, groups), &mut BTreeSet::new()))
     }
 
+    /// Whether sudo looks for this file.
+    pub fn includes_file(&self, path: &Path) -> bool {
+        self.files.contains(path)
+    }
+
+    pub fn rules(&self) -> impl Iterator<Item = &SudoRule> {
+        self.rules.iter()
+    }
+
+    /// The rule for all commands that decides for this account.
+    pub fn last_rule_for(&self, user: &str, groups: &BTreeSet<String>) -> Option<&SudoRule> {
+        self.rules.iter().rfind(|rule| self.includes(&rule.users, (user, groups), &mut BTreeSet::new()))
+    }
+
     pub fn full_sudo(&self, user: &str, groups: &BTreeSet<String>) -> Option<FullSudo> {
-        let rule = self.rules.iter().rfind(|rule| self.includes(&rule.users, (user, groups), &mut BTreeSet::new()))?;
-        match rule.grant? {
+        match self.last_rule_for(user, groups)?.grant? {
             _ if self.asks_no_password => Some(FullSudo::WithoutPassword),
             FullSudo::WithOwnPassword if self.asks_other_password => None,
             grant => Some(grant),
@@ -222,8 +254,6 @@ impl SudoPolicy {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use super::FullSudo::{WithOwnPassword, WithoutPassword};
     use super::*;
 

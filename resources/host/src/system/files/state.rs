@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Durability, create_private_directories, ignore_missing, replace_file, sync_directory};
+use super::{Durability, create_private_directories, ignore_missing, paths_in, replace_file, sync_directory};
 
 /// Far above the largest file, the list of all resources.
 const STATE_BYTES_MAX: u64 = 256 << 20;
@@ -45,6 +45,14 @@ impl From<StateError> for io::Error {
             other => Self::new(ErrorKind::InvalidData, other),
         }
     }
+}
+
+/// The JSON files in a directory, which may be missing.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn state_files_in(directory: &Path) -> io::Result<impl Iterator<Item = PathBuf> + use<>> {
+    Ok(paths_in(directory)?.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "json")))
 }
 
 /// A file with a `T`.

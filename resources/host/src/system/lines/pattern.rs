@@ -107,6 +107,8 @@ pub struct EditedLines {
     pub unwanted: Vec<LinePattern>,
     /// The first marker of its block. Two blocks cannot share it.
     pub block_marker: Option<String>,
+    /// The header of the only section that it edits.
+    pub section: Option<String>,
 }
 
 impl EditedLines {
@@ -116,6 +118,9 @@ impl EditedLines {
     pub fn contradicted_line<'a>(&self, other: &'a Self) -> Option<&'a str> {
         if self.block_marker.is_some() && self.block_marker == other.block_marker && self.wanted != other.wanted {
             return other.block_marker.as_deref();
+        }
+        if self.section.as_ref().zip(other.section.as_ref()).is_some_and(|(own, other)| own != other) {
+            return None;
         }
         let is_unwanted = |line: &&String| {
             self.unwanted.iter().any(|pattern| pattern.matches_active(line.as_bytes())) && !self.wanted.contains(line)
@@ -143,6 +148,7 @@ mod tests {
             wanted: wanted.iter().map(|line| (*line).to_owned()).collect(),
             unwanted,
             block_marker: None,
+            section: None,
         };
         let starts = || vec![LinePattern::Starts("Port ".into())];
         let port = edits(&["Port 22"], starts());

@@ -3,7 +3,8 @@
 //! The tools ask no questions, and keep changed configuration files. They wait while another process holds the lock of
 //! dpkg. They are never interrupted, not even when mgmt or its service ends.
 
-pub(super) mod needrestart;
+mod marks;
+pub mod needrestart;
 mod output;
 pub(super) mod sources;
 mod units;
@@ -63,6 +64,7 @@ const SOURCES: [&str; 6] = [
 #[derive(Debug)]
 pub(super) struct AptBackend {
     pub(super) dpkg: Dpkg,
+    pub(super) marks: marks::AutomaticMarks,
     units: PackageUnits,
     version_cache: VersionCache,
     pub(super) refresh_limit: ListRefreshLimit,
@@ -72,6 +74,7 @@ impl AptBackend {
     pub(super) fn new(machine: &Machine) -> Self {
         Self {
             dpkg: Dpkg::of(machine),
+            marks: marks::AutomaticMarks::of(machine),
             units: PackageUnits::default(),
             version_cache: VersionCache::default(),
             refresh_limit: ListRefreshLimit::new(&sources::SOURCE_PATHS),

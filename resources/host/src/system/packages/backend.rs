@@ -13,7 +13,7 @@ use mgmt_engine::resource::{BoxedFuture, Fault};
 
 use crate::machine::Machine;
 use crate::system::bus::Bus;
-use crate::system::packages::apt::needrestart::RestartException;
+use crate::system::packages::apt::needrestart;
 use crate::system::packages::apt::{self, AptBackend};
 use crate::system::packages::change::{Conflicts, PackageAction, PackageChange, TransactionPreview};
 use crate::system::packages::dnf::{self, DnfBackend};
@@ -64,9 +64,11 @@ impl PackageBackend {
         run: impl Future<Output = Result<(), TransactionError>>,
     ) -> (Result<(), TransactionError>, bool) {
         let version = || if let Self::Apt(apt) = self { Some(apt.dpkg.version()) } else { None };
-        let _exception = if let Self::Apt(_) = self { RestartException::add().await } else { None };
+        needrestart::renew_exception().await;
         let before = version();
         let (result, is_untouched) = (run.await, before.is_some() && before == version());
+        // The transaction may have installed needrestart.
+        needrestart::renew_exception().await;
         let synced = match self {
             #[cfg(test)]
             Self::Scripted(_) => Ok(()),

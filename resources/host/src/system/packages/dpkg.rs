@@ -282,7 +282,7 @@ impl DpkgDatabase {
     }
 
     /// The architecture of this machine: that of the package dpkg.
-    fn native(&self) -> &str {
+    pub(super) fn native(&self) -> &str {
         let dpkg = self.by_name.get("dpkg").and_then(|entries| entries.first());
         dpkg.map_or(native_architecture(), |entry| &*entry.architecture)
     }

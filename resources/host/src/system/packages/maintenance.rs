@@ -66,6 +66,27 @@ impl<'a> PackageMaintenance<'a> {
         self.active.backend.watched_paths(true).into_iter().map(watch).collect()
     }
 
+    /// Whether apt has the package only as a dependency of others.
+    pub async fn is_automatic(&self, name: &str) -> Result<bool, Fault> {
+        let PackageBackend::Apt(apt) = &*self.active.backend else { return Ok(false) };
+        let database = apt.dpkg.read().await?;
+        Ok(apt.marks.contains(name, database.native()).await? && self.state(name).await?.provided_by.is_none())
+    }
+
+    /// Keeps `apt autoremove` from removing the package.
+    pub async fn mark_manual(&self, name: &str) -> Result<(), Fault> {
+        let PackageBackend::Apt(apt) = &*self.active.backend else { return Ok(()) };
+        apt.marks.request_manual(name);
+        let _tool = self.tool.lock().await;
+        // An earlier caller has marked this package along with its own, unless that failed.
+        if self.is_automatic(name).await? {
+            let requested = apt.marks.take_requested();
+            let names = BTreeSet::from_iter(requested.iter().map(String::as_str).chain([name]));
+            AptBackend::mark("manual", &Vec::from_iter(names)).await?;
+        }
+        Ok(())
+    }
+
     pub async fn set_hold(&self, name: &str, is_held: bool) -> Result<(), Fault> {
         let _tool = self.tool.lock().await;
         AptBackend::mark(if is_held { "hold" } else { "unhold" }, &[name]).await

@@ -95,7 +95,7 @@ impl ManagerCalls {
         Ok(unit)
     }
 
-    async fn is_unloaded(&self, name: &str) -> bool {
+    pub(super) async fn is_unloaded(&self, name: &str) -> bool {
         let reply = self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "GetUnit", &(name,)).await;
         reply.is_err_and(|error| error_name(&error) == Some("org.freedesktop.systemd1.NoSuchUnit"))
     }

@@ -222,7 +222,7 @@ impl SignalListener {
                     && let Some(mut names) = self.registry.names_if_not_muted(&unit_path(unit))
                 {
                     names.insert(unit.to_owned());
-                    origins.note_unit_job(names);
+                    origins.note_unit_job(names, self.registry.wrappers_of(&unit_path(unit)));
                 }
                 SignalEffect::Nothing
             }

@@ -1,11 +1,13 @@
 //! A systemd service manager, with the D-Bus calls to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use mgmt_engine::resource::{Fault, Signal, StopSignal, Urgency};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch as latest};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -22,7 +24,7 @@ use crate::system::systemd::follow::{BusState, SignalListener};
 use crate::system::systemd::parts::FailedPart;
 use crate::system::systemd::registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription, UnitSubscriptions};
 use crate::system::systemd::reloads::{LinkRequest, ReloadQueue};
-use crate::system::systemd::unit::{self, JobResult, SystemdUnit, UnitActivity};
+use crate::system::systemd::unit::{self, JobResult, LoadState, SystemdUnit, UnitActivity};
 use crate::system::watches::FileWatches;
 
 /// How long a running operation waits for a lost connection to come back.
@@ -41,6 +43,8 @@ pub struct ServiceManager {
     listener: OnceLock<ListenerTask>,
     reloads: Arc<ReloadQueue>,
     call_permits: Arc<Semaphore>,
+    /// When this process last changed each unit file and drop-in.
+    changed_files: Mutex<BTreeMap<PathBuf, SystemTime>>,
 }
 
 /// The listening task. Dropping this ends it.
@@ -101,6 +105,7 @@ impl ServiceManager {
             listener: OnceLock::new(),
             reloads: Arc::default(),
             call_permits: Arc::new(Semaphore::new(PENDING_CALLS_MAX)),
+            changed_files: Mutex::default(),
         }
     }
 
@@ -198,6 +203,38 @@ impl ServiceManager {
             state.needs_reload = self.has_changed_files(&state, unit).await.unwrap_or(true);
         }
         Ok(state)
+    }
+
+    /// Whether systemd has loaded the unit from files that changed since. It loads no unit for this.
+    ///
+    /// # Errors
+    /// systemd cannot be reached.
+    pub async fn has_outdated_files(&self, unit: &str) -> Result<bool, Fault> {
+        let _read = self.reloads.begin_read();
+        let calls = self.calls().await?;
+        if calls.is_unloaded(unit).await {
+            return Ok(false);
+        }
+        let state = calls.remembered_unit(unit).await?;
+        Ok(state.load == LoadState::Loaded
+            && state.needs_reload
+            && self.has_changed_files(&state, unit).await.unwrap_or(true))
+    }
+
+    /// Records that mgmt changed these unit files or drop-ins. After a reload, systemd no longer shows that.
+    pub fn record_changed_files(&self, paths: Vec<PathBuf>) {
+        let now = mgmt_engine::Clock::wall();
+        self.changed_files.lock().extend(paths.into_iter().map(|path| (path, now)));
+    }
+
+    /// The last recorded change among the selected files.
+    pub fn last_change(&self, selects: impl Fn(&Path) -> bool) -> Option<SystemTime> {
+        self.changed_files.lock().iter().filter(|(path, _)| selects(path)).map(|(_, time)| *time).max()
+    }
+
+    /// Delays the next reload until the value is dropped, so that files which change together share one.
+    pub fn delay_reloads(&self) -> impl Send + '_ {
+        self.reloads.begin_read()
     }
 
     /// `None` if `NeedDaemonReload` is the better answer.

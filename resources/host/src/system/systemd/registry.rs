@@ -298,6 +298,13 @@ impl UnitSubscriptions {
         subscriptions.map(|it| (it.mute_count == 0).then(|| it.name.clone())).collect()
     }
 
+    /// The units whose stop also stops the subscribed unit at this path.
+    pub(super) fn wrappers_of(&self, path: &str) -> BTreeSet<String> {
+        let inner = self.lock();
+        let subscriptions = inner.by_path.get(path).into_iter().flatten().filter_map(|it| inner.subscriptions.get(it));
+        subscriptions.filter_map(|it| it.seen_unit.as_ref()).flat_map(|unit| unit.part_of.clone()).collect()
+    }
+
     /// Handles the end of a job. Raises subscribers that have seen the unit with this job.
     pub(super) fn handle_job_end(&self, path: &str, job: u32) {
         self.raise_matching(path, |subscription| {

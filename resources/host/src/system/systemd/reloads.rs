@@ -148,8 +148,9 @@ async fn change_group(calls: &ManagerCalls, change: LinkChange, requests: &[&Lin
 }
 
 impl LinkRequest {
-    /// Whether the change gives the unit another enablement state. An indirect unit keeps its state when it is enabled.
+    /// Whether the change gives the unit another enablement state. An indirect or enabled unit keeps its state when it is
+    /// enabled.
     fn shows_in_state(&self) -> bool {
-        self.change != LinkChange::Enable || self.file_state != "indirect"
+        self.change != LinkChange::Enable || !["indirect", "enabled"].contains(&&*self.file_state)
     }
 }

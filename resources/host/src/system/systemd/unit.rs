@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use zbus::zvariant::Value;
 
@@ -73,6 +74,12 @@ pub struct SystemdUnit {
     pub triggered_by: Vec<String>,
     /// The units that it wants or requires, and that are `PartOf=` it.
     pub parts: BTreeSet<String>,
+    /// The units whose stop also stops it (`PartOf=`).
+    pub part_of: Vec<String>,
+    /// When its present run began.
+    pub started_at: SystemTime,
+    /// Changes with each start, stop and reload.
+    pub state_stamp: u64,
     /// Whether another unit, such as a target, wants it.
     pub is_wanted: bool,
     /// Whether the files on disk have changed since systemd loaded them.
@@ -120,6 +127,7 @@ impl SystemdUnit {
             _ => "",
         };
         let flag = |key: &str| matches!(properties.get(key), Some(Value::Bool(true)));
+        let number = |key: &str| if let Some(Value::U64(number)) = properties.get(key) { *number } else { 0 };
         let path = |key: &str| Some(text(key)).filter(|path| !path.is_empty()).map(PathBuf::from);
         let id = Some(text("Id")).filter(|id| !id.is_empty()).unwrap_or(requested_name);
         Self {
@@ -133,6 +141,9 @@ impl SystemdUnit {
             source_path: path("SourcePath"),
             triggered_by: parse_texts(properties.get("TriggeredBy")),
             parts: parse_parts(properties),
+            part_of: parse_texts(properties.get("PartOf")),
+            started_at: UNIX_EPOCH + Duration::from_micros(number("InactiveExitTimestamp")),
+            state_stamp: number("StateChangeTimestampMonotonic"),
             is_wanted: ["WantedBy", "RequiredBy"].iter().any(|key| !parse_texts(properties.get(*key)).is_empty()),
             needs_reload: flag("NeedDaemonReload"),
             job: parse_job(properties.get("Job")),
@@ -159,6 +170,8 @@ impl SystemdUnit {
             invocation_id: String::new(),
             job: None,
             is_wanted: false,
+            started_at: UNIX_EPOCH,
+            state_stamp: 0,
             ..unit.clone()
         };
         UnitStateDigest::of(self) == UnitStateDigest::of(other) && without_digest(self) == without_digest(other)

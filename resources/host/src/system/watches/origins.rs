@@ -137,15 +137,15 @@ impl OriginObserver {
         }
     }
 
-    /// Looks for the `systemctl stop` behind a new job of the unit with these names.
-    pub(crate) fn note_unit_job(self: &Arc<Self>, names: BTreeSet<String>) {
+    /// Looks for the `systemctl stop` behind a new job of the unit with these names. It may name a wrapper instead.
+    pub(crate) fn note_unit_job(self: &Arc<Self>, names: BTreeSet<String>, wrappers: BTreeSet<String>) {
         let (observer, at) = (Arc::clone(self), Instant::now());
         let mut records = self.records.lock();
         if records.unit_searches == UNIT_SEARCHES_MAX {
             return records.sightings.forget_all(at);
         }
         let search = move || {
-            let writers = unit_stops::find_stoppers(&names);
+            let writers = unit_stops::find_stoppers(&(&names | &wrappers));
             let mut records = observer.records.lock();
             for (name, writer) in names.iter().flat_map(|name| writers.iter().map(move |writer| (name, writer))) {
                 records.sightings.add(Observed::Unit(name.clone()), Sighting::new(at, Arc::clone(writer)));

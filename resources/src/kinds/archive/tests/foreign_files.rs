@@ -57,7 +57,7 @@ impl ArchiveRig {
         let TestCheckResult::Drifted(repair) = checked else { panic!("there is nothing to repair") };
         meanwhile();
         self.0.without_dir(match repair.apply(ApplyContext::for_cause(Cause::First)).await {
-            Ok(Applied::Changed { summary, .. }) => summary.into_owned(),
+            Ok(Applied::Changed { summary, .. } | Applied::Noted(summary)) => summary.into_owned(),
             Ok(Applied::Deferred { deferral, .. }) => format!("held: {deferral}"),
             Ok(Applied::Unchanged) => "unchanged".to_owned(),
             Err(fault) => format!("fails: {fault}"),

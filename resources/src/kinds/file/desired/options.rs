@@ -20,6 +20,8 @@ pub(in crate::kinds::file) struct FileOptions {
     pub(in crate::kinds::file) depth: Option<u64>,
     pub(in crate::kinds::file) ignore: IgnoredMembers,
     pub(in crate::kinds::file) parents: bool,
+    /// `unsafe_writes`.
+    pub(in crate::kinds::file) in_place: bool,
     /// `acl`, `default_acl`, `capabilities` and `selinux`.
     pub(in crate::kinds::file) security: Option<Arc<SecuritySpec>>,
 }
@@ -36,6 +38,7 @@ impl Default for FileOptions {
             depth: None,
             ignore: IgnoredMembers::default(),
             parents: false,
+            in_place: false,
             security: None,
         }
     }
@@ -60,6 +63,7 @@ impl FileOptions {
             depth: params.count("depth"),
             ignore: IgnoredMembers::parse(&params.texts("ignore"), path, problems, warnings),
             parents: params.bool("parents").unwrap_or(default.parents),
+            in_place: params.bool("unsafe_writes").unwrap_or(default.in_place),
             security: SecuritySpec::parse(params, problems),
         }
     }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use mgmt_engine::resource::{Applied, Fault};
 
 use super::by_path::{SharedByPath, locked};
+use super::order::{EditSeries, RankedEdit};
 use super::sleep::FileText;
 
 /// With fewer parts, each reads and writes for itself, without any delay.
@@ -38,11 +39,8 @@ fn stamp_of(path: &Path) -> Option<Stamp> {
     Some((metadata.dev(), metadata.ino(), metadata.size(), SystemTime::UNIX_EPOCH + changed))
 }
 
-/// Makes the next contents of a file and the summary of the change. `Ok(None)`: the part is right.
-pub(super) type NewVersion = Box<dyn Fn(Option<&[u8]>) -> Result<Option<(Vec<u8>, &'static str)>, Fault> + Send + Sync>;
-
 /// An edit that waits for the next write, and where its result goes.
-pub(super) type QueuedEdit = (NewVersion, oneshot::Sender<Result<Applied, Fault>>);
+pub(super) type QueuedEdit = (RankedEdit, oneshot::Sender<Result<Applied, Fault>>);
 
 struct LastRead {
     text: Option<FileText>,
@@ -59,6 +57,7 @@ struct SharedFile {
     path: PathBuf,
     last_read: tokio::sync::Mutex<Option<LastRead>>,
     queue: Mutex<Vec<QueuedEdit>>,
+    recent_edits: Mutex<EditSeries>,
 }
 
 /// The share of one part. Always equal, because it is no parameter.
@@ -80,7 +79,12 @@ impl std::fmt::Debug for FileShare {
 
 impl FileShare {
     pub(super) fn new(path: &Path) -> Self {
-        let make = || SharedFile { path: path.into(), last_read: None.into(), queue: Mutex::default() };
+        let make = || SharedFile {
+            path: path.into(),
+            last_read: None.into(),
+            queue: Mutex::default(),
+            recent_edits: Mutex::default(),
+        };
         Self { file: FILES.get_or_insert(path, make) }
     }
 
@@ -123,13 +127,13 @@ impl FileShare {
     }
 
     /// Offers an edit to the next writer. The receiver gets no result if that writer has left it out.
-    pub(super) fn queue(&self, edit: NewVersion) -> oneshot::Receiver<Result<Applied, Fault>> {
+    pub(super) fn queue(&self, edit: RankedEdit) -> oneshot::Receiver<Result<Applied, Fault>> {
         let (sender, receiver) = oneshot::channel();
         locked(&self.file.queue).push((edit, sender));
         receiver
     }
 
-    /// Takes all edits, once no more arrive.
+    /// Takes all edits, in the order of their ranks, once no more arrive.
     pub(super) async fn gather(&self) -> Vec<QueuedEdit> {
         for _ in 0..GATHER_ROUNDS_MAX {
             let count = locked(&self.file.queue).len();
@@ -138,7 +142,19 @@ impl FileShare {
                 break;
             }
         }
-        std::mem::take(&mut locked(&self.file.queue))
+        let mut queued = std::mem::take(&mut *locked(&self.file.queue));
+        queued.sort_by_key(|(edit, _)| edit.rank);
+        queued
+    }
+
+    /// See [`EditSeries::extended`].
+    pub(super) fn series_with(&self, before: Option<&[u8]>, new: &[RankedEdit], after: Vec<u8>) -> EditSeries {
+        locked(&self.file.recent_edits).extended(before, new, after)
+    }
+
+    /// Call it when the series' result is in the file.
+    pub(super) fn remember(&self, series: EditSeries) {
+        *locked(&self.file.recent_edits) = if series.is_worth_keeping() { series } else { EditSeries::default() };
     }
 }
 

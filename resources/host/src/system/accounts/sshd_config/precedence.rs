@@ -1,6 +1,11 @@
-//! Which of several global lines with one keyword sshd uses, and whether two of them mean the same.
+//! Which of several lines with one keyword sshd uses, and whether two of them mean the same.
 
-use super::{SshdConfig, SshdSetting};
+use std::collections::BTreeSet;
+
+use super::{SshdClient, SshdConfig, SshdSetting};
+
+/// A user and group that only a wildcard matches.
+const ORDINARY_NAME: &str = "\0";
 
 /// Keywords whose lines add up.
 const ADDITIVE: [&str; 10] = [
@@ -81,11 +86,28 @@ impl SshdSetting {
 }
 
 impl SshdConfig {
+    /// The lines about the same subject that apply to an ordinary connection, which no `Match` line selects by name or
+    /// address. Those in a block such as `Match all` replace the global ones.
+    fn for_ordinary_connection(&self, setting: &SshdSetting) -> Vec<&SshdSetting> {
+        let groups = BTreeSet::from([ORDINARY_NAME.to_owned()]);
+        let client = SshdClient { user: ORDINARY_NAME, groups: &groups, meets_other_criteria: false };
+        let lines = self.settings.iter().filter(|other| other.subject() == setting.subject());
+        let applying = lines.filter(|other| other.conditions.iter().all(|criteria| client.meets(criteria)));
+        let (global, matched): (Vec<_>, Vec<_>) = applying.partition(|other| other.is_global());
+        let mut lines = if matched.is_empty() { global } else { matched };
+        if !ADDITIVE.contains(&setting.subject().0) && !AMBIGUOUS.contains(&setting.subject().0) {
+            lines.truncate(1);
+        }
+        lines
+    }
+
+    /// Whether an ordinary connection gets the setting's value.
+    pub fn is_effective(&self, setting: &SshdSetting) -> bool {
+        self.for_ordinary_connection(setting).iter().any(|line| line.means_the_same_as(setting))
+    }
+
     /// The line that sshd uses instead of this global setting, if that has a different value.
     pub fn overriding(&self, setting: &SshdSetting) -> Option<&SshdSetting> {
-        let subject = setting.subject();
-        let first_wins = !ADDITIVE.contains(&subject.0) && !AMBIGUOUS.contains(&subject.0);
-        let first = self.global().find(|other| other.subject() == subject)?;
-        (first_wins && !first.means_the_same_as(setting)).then_some(first)
+        self.for_ordinary_connection(setting).first().copied().filter(|_| !self.is_effective(setting))
     }
 }

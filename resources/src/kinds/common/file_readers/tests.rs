@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use mgmt_engine::resource::Cause;
+use mgmt_engine::resource::{Cause, CheckContext, CheckResult, Purpose};
 use mgmt_host::Machine;
 
 use super::*;
@@ -26,7 +26,7 @@ fn bed_with(main: &str, cloud: &str) -> TestBed {
 }
 
 fn resource(bed: &TestBed, info: &KindInfo, pairs: &[(&str, &str)]) -> AnyResource {
-    with_sshd_warning(bed.build(info, &info.build, pairs).unwrap(), &bed.host).resource
+    with_reader(bed.build(info, &info.build, pairs).unwrap(), &bed.host).resource
 }
 
 /// The first sentence of the warning after a repair.
@@ -64,7 +64,9 @@ async fn a_part_answers_only_for_its_own_global_lines() {
     let main = format!("{INCLUDE}X11Forwarding yes\nMatch User a\n");
     for pairs in [
         &[("path", MAIN), ("line", "UseDNS no"), ("above", "Match ")][..],
-        &[("path", MAIN), ("line", "PasswordAuthentication no")],
+        &[("path", MAIN), ("line", "PasswordAuthentication no"), ("below", "Match User a")],
+        &[("path", MAIN), ("line", "  PasswordAuthentication no")],
+        &[("path", MAIN), ("block", "Match User b\nPasswordAuthentication no")],
         &[("path", MAIN), ("line", "X11Forwarding no"), ("state", "absent")],
     ] {
         let bed = bed_with(&main, "X11Forwarding no\nPasswordAuthentication yes\n");

@@ -28,7 +28,7 @@ pub(crate) struct EchoDetector {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum EchoDecision {
+pub(in crate::schedule) enum EchoDecision {
     Check,
     CheckAt(Moment),
     /// A later check is planned already.
@@ -48,7 +48,7 @@ impl Default for EchoDetector {
 }
 
 impl EchoDetector {
-    pub(super) fn begin_check(&mut self) {
+    pub(in crate::schedule) fn begin_check(&mut self) {
         if !std::mem::take(&mut self.has_echo) {
             *self = Self::default();
         }
@@ -56,25 +56,25 @@ impl EchoDetector {
     }
 
     /// The check has not begun after all.
-    pub(super) fn withdraw_check(&mut self) {
+    pub(in crate::schedule) fn withdraw_check(&mut self) {
         self.has_echo = self.streak > 0;
         self.echo_until = Some(Moment::START);
     }
 
-    pub(super) fn end_check(&mut self, now: Moment) {
+    pub(in crate::schedule) fn end_check(&mut self, now: Moment) {
         self.echo_until = Some(now.after(ECHO_LAG_MAX));
     }
 
-    pub(super) const fn is_slowed(&self) -> bool {
+    pub(in crate::schedule) const fn is_slowed(&self) -> bool {
         self.streak >= ECHOES_MAX
     }
 
-    pub(super) fn may_echo(&self, now: Moment) -> bool {
+    pub(in crate::schedule) fn may_echo(&self, now: Moment) -> bool {
         self.echo_until.is_none_or(|until| now < until)
     }
 
     /// Decides on an event. Slowed vertices that watch the same file also wake each other: `others_echo` tells of that.
-    pub(super) fn decide(&mut self, others_echo: bool, now: Moment) -> EchoDecision {
+    pub(in crate::schedule) fn decide(&mut self, others_echo: bool, now: Moment) -> EchoDecision {
         if self.may_echo(now) {
             self.streak += u32::from(!std::mem::replace(&mut self.has_echo, true));
         } else if !others_echo {

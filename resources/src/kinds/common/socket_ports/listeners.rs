@@ -13,14 +13,14 @@ const LISTENING: &str = "0A";
 
 /// The port and the inode of each listening socket.
 #[derive(Debug)]
-pub(super) struct TcpListeners(Vec<(u16, String)>);
+pub(in crate::kinds) struct TcpListeners(Vec<(u16, String)>);
 
 impl TcpListeners {
     /// Blocks: a busy server has long tables.
     ///
     /// # Errors
     /// A table cannot be read.
-    pub(super) fn read() -> Result<Self, Fault> {
+    pub(in crate::kinds) fn read() -> Result<Self, Fault> {
         let mut listeners = Vec::new();
         for table in TABLES {
             match fs::read_to_string(table) {
@@ -33,12 +33,12 @@ impl TcpListeners {
         Ok(Self(listeners))
     }
 
-    pub(super) fn ports(&self) -> BTreeSet<u16> {
+    pub(in crate::kinds) fn ports(&self) -> BTreeSet<u16> {
         self.0.iter().map(|(port, _)| *port).collect()
     }
 
     /// The ports of one process. `None` if it has ended, or mgmt may not inspect it.
-    pub(super) fn ports_of(&self, pid: u32) -> Option<BTreeSet<u16>> {
+    pub(in crate::kinds) fn ports_of(&self, pid: u32) -> Option<BTreeSet<u16>> {
         let descriptors = paths_in(Path::new(&format!("/proc/{pid}/fd"))).unwrap_or_default();
         let targets: BTreeSet<_> = descriptors.iter().filter_map(|path| path.read_link().ok()).collect();
         let is_held = |inode: &String| targets.contains(Path::new(&format!("socket:[{inode}]")));

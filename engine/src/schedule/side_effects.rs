@@ -1,0 +1,52 @@
+//! Checks polled resources again after an apply, because no event shows that another repair undid them. Enabling a
+//! firewall, for example, may reset a sysctl.
+//!
+//! What such a check repairs causes no further round, so two resources that undo each other cannot keep a run busy.
+
+use crate::clock::Moment;
+use crate::resource::{Cause, CheckEffect};
+use crate::schedule::Schedule;
+use crate::schedule::vertex::{LastCheck, ScheduledVertex};
+
+fn is_polled(vertex: &ScheduledVertex) -> bool {
+    vertex.traits.check_effect == CheckEffect::Compares && (vertex.traits.is_polled || vertex.meta.poll.is_some())
+}
+
+impl Schedule {
+    /// Call it after a vertex changed the host. Routine work, such as correcting drift, does not count.
+    pub(super) fn record_side_effects(&mut self, slot: u32) {
+        let vertex = &mut self.vertices[slot as usize];
+        let is_part_of_apply = match vertex.cause {
+            Cause::First | Cause::Reload => true,
+            Cause::Refresh => !vertex.only_restores,
+            Cause::Drift | Cause::Tick | Cause::Poll => false,
+        };
+        if !is_part_of_apply || vertex.traits.only_writes_files {
+            return;
+        }
+        let count = self.side_effects.count.wrapping_add(1);
+        // A resource does not disturb itself.
+        if vertex.seen_side_effects == self.side_effects.count {
+            vertex.seen_side_effects = count;
+        }
+        self.side_effects.count = count;
+    }
+
+    /// Starts a round of checks once all other work has ended.
+    pub(super) fn recheck_polled(&mut self, now: Moment) {
+        let count = self.side_effects.count;
+        let is_quiet = self.activities.working == 0 && self.activities.rechecking == 0;
+        if count == self.side_effects.rechecked || !is_quiet || self.draining {
+            return;
+        }
+        self.side_effects.rechecked = count;
+        for number in 0..self.slots.len() {
+            let slot = self.slots[number];
+            let vertex = &mut self.vertices[slot as usize];
+            if is_polled(vertex) && vertex.last_check == LastCheck::Clean && vertex.seen_side_effects != count {
+                vertex.delays_convergence = true;
+                self.raise(self.ticket_of(slot), Cause::Poll, now);
+            }
+        }
+    }
+}

@@ -87,7 +87,7 @@ impl PlannedPackages {
     fn note_package(&mut self, graph: &Graph, number: usize, result: &PlannedResult) {
         self.unpredicted.remove(&number);
         match result {
-            PlannedResult::WouldChange { noop: false, .. } => {
+            PlannedResult::WouldChange { noop: false, notifies: true, .. } => {
                 self.installed.insert(number, graph.vertices()[number].id.to_string())
             }
             _ => self.installed.remove(&number),

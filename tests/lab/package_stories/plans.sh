@@ -26,6 +26,7 @@ graph pkg: "$unknown"
 plan '30 would fail'
 is "$(xargs </tmp/calls)" policy
 rm /tmp/calls
+apt-mark manual dpkg apt >/tmp/out
 graph pkg: '- {names: [webd, dpkg, apt], state: newest}' "$unknown" '- {names: [virtual-one, virtual-two, free, manual]}'
 plan '2 would change, 32 would fail, 3 ok'
 is "$(grep -c 'provide it: library$' /tmp/out)" 2

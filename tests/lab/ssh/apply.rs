@@ -48,7 +48,7 @@ fn the_result_of_a_disturbed_apply_is_the_real_one() {
     hosts.expect("kill -INT $(cat apply.pid); pkill -x ssh", 0, &[]);
     hosts["a"].wait_for("journalctl -u mgmt-apply", "TERM");
     hosts["a"].sh("touch /run/go");
-    hosts.finish("apply", 1, &["failed: a: stopped with 1 changed, 1 not finished", "not started: b"]);
+    hosts.finish("apply", 1, &["failed: a:\n  stopped with 1 changed, 1 not finished", "not started: b"]);
     hosts["a"].sh("test -e /run/slow && ! test -e /run/after");
     hosts["b"].sh("! test -e /run/began");
 
@@ -126,7 +126,11 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     let typed = format!(
         "{{ {answer}; }} | script -qec 'mgmt apply /srv/site --ssh a; echo code $?' /dev/null >screen; cat screen"
     );
-    hosts.expect(&typed, 0, &["Apply, starting with a?", "unplanned change on a: file[/etc/s]", "code 0"]);
+    hosts.expect(
+        &typed,
+        0,
+        &["Apply, starting with a, and roll back", "unplanned change on a: file[/etc/s]", "code 0"],
+    );
 
     for (resources, code, text) in [
         ("kv: [{name: k, value: v}]", 65, "invalid: a, b: the site needs a mesh"),

@@ -8,8 +8,11 @@ use crate::resource::{Cause, CheckEffect};
 use crate::schedule::Schedule;
 use crate::schedule::vertex::{LastCheck, ScheduledVertex};
 
+/// `meta.poll` alone does not count for a command or another tool's resource, whose repair may not be idempotent.
 fn is_polled(vertex: &ScheduledVertex) -> bool {
-    vertex.traits.check_effect == CheckEffect::Compares && (vertex.traits.is_polled || vertex.meta.poll.is_some())
+    let traits = &vertex.traits;
+    traits.check_effect == CheckEffect::Compares
+        && (traits.is_polled || (vertex.meta.poll.is_some() && traits.check_is_proof))
 }
 
 impl Schedule {

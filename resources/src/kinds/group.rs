@@ -129,6 +129,8 @@ struct Drift {
     commands: Vec<AccountCommand>,
     /// Whether the graph gives the number. Such a group is created at once, before a package chooses another one.
     has_gid: bool,
+    /// Whether it only removes members that `/etc/group` lists. A rollback does not restore `/etc/gshadow`.
+    is_restorable: bool,
     name: String,
 }
 
@@ -174,7 +176,7 @@ impl resource::Drift for Drift {
     }
 
     fn is_restorable(&self) -> bool {
-        self.problem.is_none()
+        self.is_restorable
     }
 
     fn removals(&self) -> Option<&Removals> {
@@ -250,7 +252,17 @@ impl Resource for Group {
             self.host.accounts.check_not_just_failed(command)?;
         }
         let has_gid = matches!(self.wanted, WantedGroup::Exists { gid: Some(_) });
-        Ok(CheckResult::Drifted(Drift { problem, strangers, commands, has_gid, name: self.name.clone() }))
+        let is_listed =
+            |user: &String| self.host.accounts.local_groups_of(user).is_ok_and(|it| it.contains(&self.name));
+        let is_restorable = problem.is_none() && strangers.items.iter().all(is_listed);
+        Ok(CheckResult::Drifted(Drift {
+            problem,
+            strangers,
+            commands,
+            has_gid,
+            is_restorable,
+            name: self.name.clone(),
+        }))
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -21,6 +21,7 @@ cases:
   plan_says: 'has extra members: bob carol departed'
   prints: anna
   damages: [usermod -aG staff bob]
+  not_restored: null
 - name: more members to remove than the limit
   declare: {only_members: [], meta: {removals: 2}}
   expect: failure

@@ -383,13 +383,16 @@ impl ScheduledVertex {
 
     /// The notification for a change that has just ended.
     pub(crate) fn notification(&self, chain: Option<u64>, now: Moment) -> Notification {
-        let reverted_drift = if self.repairs_file {
+        let reverted_drift = if !self.only_restores {
+            None
+        } else if self.repairs_file {
             self.drift_start.filter(|start| now.since(*start) <= SHORT_DRIFT_MAX)
+        } else if self.traits.passes_refresh && self.traits.planned_refresh.is_none() {
+            self.reverted_drift
         } else {
-            self.reverted_drift.filter(|_| self.traits.passes_refresh && self.traits.planned_refresh.is_none())
+            None
         };
-        let only_restores = self.only_restores;
-        Notification { chain, only_restores, reverted_drift: reverted_drift.filter(|_| only_restores) }
+        Notification { chain, only_restores: self.only_restores, reverted_drift }
     }
 
     /// Records the origin of a notification. Returns whether the notification causes a refresh.

@@ -91,7 +91,7 @@ When the agent reverts an edit or a `chmod` of a file, it skips the restart if t
 the drift lasted at most ten seconds, and systemd neither started nor reloaded the unit meanwhile. The event says so.
 mgmt restarts the service after a pause or downtime of the agent, if the file has another hard link, or if the repair
 was slow and the service may still have been starting. Reloads and `refreshcmd` always run. For a service that rereads
-its files by itself, set `refreshcmd: systemctl restart NAME`.
+its files automatically, set `refreshcmd: systemctl restart NAME`.
 
 A reload cannot change a process's environment, so mgmt restarts instead of reloading if the unit file or an
 `EnvironmentFile` changed since the unit started. If you set `refresh: reload` or `refreshcmd`, mgmt instead warns when

@@ -7,7 +7,7 @@
 #       reported     the change stays, with a warning or an error
 #       silent       the change stays and breaks the server, but mgmt says that it is verified
 #       harmless     the change stays, the server works, and mgmt warns of nothing
-# says  a text that the output has
+# says  a string that the output contains
 # in_deploy  other values of those two for a deploy
 
 # The application

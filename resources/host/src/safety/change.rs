@@ -52,7 +52,8 @@ impl Safeguards {
     /// A deploy is on trial, and a path cannot be copied. It must not change then.
     pub fn change(&self, paths: &[(PathBuf, PathChange)], cause: Cause, keep: Keep) -> Result<Change<'_>, Fault> {
         let untouched = self.restore_point.keep_paths(paths.iter().filter(|_| keep.for_deploy).cloned())?;
-        let store = self.store_for_secret_edit(paths, cause).or(self.undo.as_ref().filter(|_| keep.for_undo));
+        let ordinary_store = if keep.for_undo { self.undo.as_ref() } else { None };
+        let store = self.store_for_secret_edit(paths, cause).or(ordinary_store);
         let undo = UndoChange::for_repair(store, cause);
         for (path, change) in paths {
             match change {

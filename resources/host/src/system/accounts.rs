@@ -468,7 +468,7 @@ impl Accounts {
     }
 }
 
-/// Whether an answer of `getent` is about a `DynamicUser=` of systemd, which lasts only as long as its service runs.
+/// Whether an answer of `getent` is about a systemd `DynamicUser=`, which lasts only as long as its service runs.
 fn is_dynamic(line: &str) -> bool {
     let id = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok());
     id.is_some_and(|id| Path::new(&format!("/run/systemd/dynamic-uid/{id}")).exists())

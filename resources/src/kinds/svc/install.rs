@@ -29,7 +29,7 @@ impl InstallLink {
     }
 }
 
-/// The links that the `[Install]` sections of a text ask for. Names with specifiers (`%i`) are left out.
+/// The links that the `[Install]` sections in `text` ask for. Names with specifiers (`%i`) are left out.
 pub(super) fn install_links(text: &str) -> Vec<InstallLink> {
     let mut in_install_section = false;
     let mut settings = Vec::new();

@@ -330,7 +330,8 @@ impl KeptVersion {
         let entry = ResolvedEntry::of(&self.path)?;
         let file = in_place::open(entry.directory(), entry.name())?;
         let version = File::open(&self.stored)?;
-        let (present, wanted) = (file.metadata()?, version.metadata()?);
+        let present = file.metadata()?;
+        let wanted = version.metadata()?;
         // Meanwhile, only those may read it who may read both versions.
         file.set_permissions(Permissions::from_mode(present.mode() & wanted.mode()))?;
         in_place::overwrite(&file, &version)?;

@@ -33,7 +33,7 @@ const MISSING_HOST_KEYS: &str = "no hostkeys available";
 /// sshd's last test, which fails while its service is stopped.
 const MISSING_RUNTIME_DIRECTORY: &str = "Missing privilege separation directory";
 
-/// Changes that are only tested by themselves are made one at a time.
+/// Changes that are only tested individually are made one at a time.
 static SINGLE_CHANGE: Mutex<()> = Mutex::const_new(());
 
 /// All changes that a graph makes to one program's configuration.
@@ -78,7 +78,7 @@ impl GraphChanges {
 
     /// Decides on the repair of `own`, and returns a guard to hold until the repair has ended.
     ///
-    /// If the graph as a whole fails the test, a change that passes by itself still goes ahead. So does one that only
+    /// If the graph as a whole fails the test, a change that passes alone still goes ahead. So does one that only
     /// removes text. A mistake in one file therefore delays no revocation in another.
     pub(super) async fn admit(
         &self,

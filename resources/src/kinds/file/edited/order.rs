@@ -12,7 +12,7 @@ const REPLAYED_BYTES_MAX: usize = 64 << 20;
 /// The edits of a larger file are not remembered.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// Makes the next contents of a file and the summary of the change. `Ok(None)`: the part is right.
+/// Makes the next contents of a file and the summary of the change. `Ok(None)`: the part is OK.
 pub(super) type NewVersion = Arc<dyn Fn(Option<&[u8]>) -> Result<Option<(Vec<u8>, &'static str)>, Fault> + Send + Sync>;
 
 #[derive(Clone)]

@@ -108,6 +108,9 @@ impl SshdConfig {
 
     /// The line that sshd uses instead of this global setting, if that has a different value.
     pub fn overriding(&self, setting: &SshdSetting) -> Option<&SshdSetting> {
-        self.for_ordinary_connection(setting).first().copied().filter(|_| !self.is_effective(setting))
+        if self.is_effective(setting) {
+            return None;
+        }
+        self.for_ordinary_connection(setting).first().copied()
     }
 }

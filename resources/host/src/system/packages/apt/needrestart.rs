@@ -52,7 +52,8 @@ impl Drop for RestartException {
 
 /// Writes a held exception that is missing. Call it before anything that may run apt, which may succeed without it.
 pub async fn renew_exception() {
-    let (machine, state) = (Machine::of_process(), STATE.lock().clone());
+    let machine = Machine::of_process();
+    let state = STATE.lock().clone();
     let is_missing = match &state {
         ExceptionState::Unwanted => false,
         ExceptionState::Wanted => true,

@@ -7,8 +7,8 @@ pub mod later_packages;
 pub mod meta;
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use foldhash::HashMap;
 use petgraph::acyclic::Acyclic;
@@ -77,12 +77,24 @@ pub struct Edge {
     pub automatic: bool,
     /// `to` only stands later: it also runs when `from` has failed or is blocked. Never with `notify`.
     pub order_only: bool,
+    /// Only an [ordered list](OrderedLists) makes `to` wait. Selecting `to` does not select `from`, and `to` does not
+    /// wait to repair drift.
+    pub in_list: bool,
+}
+
+/// The parts of a graph that run one after the other, like the roles of a playbook. Edges order the parts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OrderedLists {
+    /// The vertices that mark the end of a part. They depend on its members, and the next part depends on them.
+    pub checkpoints: BTreeSet<usize>,
+    /// The vertices whose refresh waits for the end of a list, each with the list's last checkpoint.
+    pub handlers: BTreeMap<usize, usize>,
 }
 
 impl Edge {
     /// A dependency that the user has written.
     pub const fn dependency(from: usize, to: usize, notify: bool) -> Self {
-        Self { from, to, notify, automatic: false, order_only: false }
+        Self { from, to, notify, automatic: false, order_only: false, in_list: false }
     }
 
     /// An order without a dependency.
@@ -109,6 +121,7 @@ pub struct Graph {
     edges: Vec<Edge>,
     pairs: HashMap<(usize, usize), usize>,
     late_notifications: Vec<Edge>,
+    lists: OrderedLists,
 }
 
 impl Graph {
@@ -182,6 +195,7 @@ impl Graph {
                 } else if existing.order_only == edge.order_only {
                     existing.notify |= edge.notify;
                     existing.automatic &= edge.automatic;
+                    existing.in_list &= edge.in_list;
                 }
             }
             Entry::Vacant(vacant) => {
@@ -201,6 +215,14 @@ impl Graph {
     /// late notifiers of `to` are OK.
     pub fn notify_late(&mut self, from: usize, to: usize) {
         self.late_notifications.push(Edge::dependency(from, to, true));
+    }
+
+    pub fn set_lists(&mut self, lists: OrderedLists) {
+        self.lists = lists;
+    }
+
+    pub const fn lists(&self) -> &OrderedLists {
+        &self.lists
     }
 
     /// The number of the vertex with this id.

@@ -232,6 +232,8 @@ pub struct Schedule {
     recent_repairs: RecentRepairs,
     side_effects: SideEffects,
     activities: ActivityCounts,
+    /// Number of vertices that [advance the graph](ScheduledVertex::advances_graph).
+    advancing: usize,
     /// Number of actions that were pulled and have not ended.
     running: usize,
     /// The number of the last event: see [`vertex`].
@@ -276,6 +278,7 @@ impl Schedule {
             recent_repairs: RecentRepairs::default(),
             side_effects: SideEffects::default(),
             activities: ActivityCounts::default(),
+            advancing: 0,
             running: 0,
             revision: 1,
             generation_count: 0,
@@ -391,7 +394,8 @@ impl Schedule {
             ActionKind::Check => {
                 action.arm_watch = !vertex.armed && vertex.meta.poll.is_none();
                 action.event_age = vertex.event_age(now);
-                action.refresh_pending = vertex.begin_check();
+                let is_handler = self.late.list_ends.contains_key(&slot);
+                action.refresh_pending = vertex.begin_check() || (is_handler && vertex.has_late_refresh);
                 vertex.seen_side_effects = self.side_effects.count;
                 if vertex.traits.check_starts_processes {
                     vertex.echoes.get_or_insert_default().begin_check();
@@ -816,6 +820,9 @@ impl Schedule {
         }
         vertex.phase = phase;
         self.order.touch(slot);
+        self.advancing -= usize::from(vertex.is_counted_as_advancing);
+        vertex.is_counted_as_advancing = vertex.advances_graph();
+        self.advancing += usize::from(vertex.is_counted_as_advancing);
         let activity = vertex.activity();
         let counted = std::mem::replace(&mut vertex.counted_activity, activity);
         if activity != counted {
@@ -841,6 +848,8 @@ impl Schedule {
         self.release_last_waiter(now);
         self.recheck_polled(now);
         self.update_order(now);
+        // The released waiters may be blocked, so that nothing advances any more.
+        self.deliver_late_refreshes(now);
         let mut convergence = self.convergence;
         let awaits_check =
             || self.activities.rechecking > 0 || (self.activities.polling > 0 && self.blocks_work(Activity::Polling));

@@ -77,9 +77,36 @@ impl HostDir {
         }
     }
 
-    /// The state directory of this host name.
+    /// Lets the state follow a later rename of the machine, unless the name comes from `--hostname`.
+    pub fn follow_renames(&self, args: &HostDirArgs) {
+        if args.hostname.is_none()
+            && let Err(error) = host_name::record_applied(&self.prefix, &self.hostname)
+        {
+            tracing::warn!("cannot save the host name in {}: {error}", self.prefix.display());
+        }
+    }
+
+    /// The state directory of this host name. After a rename it has the former name, until a command locks it.
     pub fn path(&self) -> PathBuf {
-        self.prefix.join(&self.hostname)
+        self.former_path().unwrap_or_else(|| self.prefix.join(&self.hostname))
+    }
+
+    fn former_path(&self) -> Option<PathBuf> {
+        if self.prefix.join(&self.hostname).exists() {
+            return None;
+        }
+        Some(self.prefix.join(host_name::renamed_from(&self.prefix, &self.hostname)?))
+    }
+
+    /// Moves the state of a renamed machine to its present name.
+    fn move_former_state(&self) -> Result<(), Failure> {
+        let Some(former) = self.former_path() else { return Ok(()) };
+        // The apply that renamed the machine may still be running.
+        let _no_apply = LockedHostDir::lock(former.join("apply"), &self.hostname, Some("apply"))?;
+        let present = self.prefix.join(&self.hostname);
+        std::fs::rename(&former, &present).map_err(|error| cannot_create(&present, &error))?;
+        tracing::info!("this machine was renamed, so its state moved from {} to {}", former.display(), present.display());
+        Ok(())
     }
 }
 
@@ -135,7 +162,12 @@ impl LockedHostDir {
     /// # Errors
     /// The directory cannot be created, or another process holds the lock.
     pub fn acquire(host_dir: &HostDir, subdirectory: Option<&str>) -> Result<Self, Failure> {
+        host_dir.move_former_state()?;
         let directory = subdirectory.map_or_else(|| host_dir.path(), |subdirectory| host_dir.path().join(subdirectory));
+        Self::lock(directory, &host_dir.hostname, subdirectory)
+    }
+
+    fn lock(directory: PathBuf, hostname: &str, subdirectory: Option<&str>) -> Result<Self, Failure> {
         let failure = |e: io::Error| cannot_create(&directory, &e);
         DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failure)?;
         let path = directory.join("lock");
@@ -144,7 +176,7 @@ impl LockedHostDir {
         let mut lock = options.open(&path).map_err(|e| cannot_create(&path, &e))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(already_running(&host_dir.hostname, subdirectory, &mut lock)),
+            Err(Errno::WOULDBLOCK) => return Err(already_running(hostname, subdirectory, &mut lock)),
             Err(error) => return Err(cannot_create(&path, &error.into())),
         }
         // Not emptied first: that waits for the disk, and makes ext4 write the file out when it is closed.

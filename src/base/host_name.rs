@@ -17,6 +17,9 @@ const HOSTNAME_BYTES_MAX: usize = 253;
 const NAME_FILE: &str = ".name";
 /// The file with the enrolled name and the only machine id under which it is valid, in the same format.
 pub const ENROLLED_FILE: &str = ".enrolled";
+/// The file with the name under which `mgmt apply` last kept this machine's state, in the same format. Unlike
+/// [`NAME_FILE`], it does not decide the host's name.
+const APPLIED_FILE: &str = ".applied";
 const MACHINE_ID_FILE: &str = "/etc/machine-id";
 /// The type of a tmpfs in `statfs(2)`.
 const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
@@ -155,6 +158,23 @@ pub fn remember(prefix: &Path, name: &str) -> io::Result<()> {
         Some(original) => save(&path, name, &format!("{}\n{original}", machine_id())),
         None => save(&path, name, &machine_id()),
     }
+}
+
+/// Records that this machine keeps its state under its present name, so that the state follows a rename.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn record_applied(prefix: &Path, name: &str) -> io::Result<()> {
+    save(&prefix.join(APPLIED_FILE), name, &machine_id())
+}
+
+/// The name under which `mgmt apply` kept this machine's state before the machine was renamed to `name`.
+pub fn renamed_from(prefix: &Path, name: &str) -> Option<String> {
+    let saved = SavedName::read(&prefix.join(APPLIED_FILE)).filter(|saved| saved.name != name)?;
+    let is_this_machine = name == machine_name() && !saved.machine_id.is_empty() && saved.machine_id == machine_id();
+    // A directory in which an agent has run belongs to a name that was chosen.
+    let former = prefix.join(&saved.name);
+    (is_this_machine && former.exists() && !former.join("lock").exists()).then_some(saved.name)
 }
 
 /// The name under which this machine had its state before it was cloned, if `name` is that of the machine.

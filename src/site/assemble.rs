@@ -295,7 +295,10 @@ fn finish_graph(
         graph.finish(weak)?;
     }
     edges::modules::order_through_empty_modules(graph, vertices)?;
-    added.modules.order_around_receivers(graph)
+    added.modules.order_around_receivers(graph)?;
+    edges::modules::order_through_skipped_modules(graph, vertices, &added.modules)?;
+    edges::ordered_lists::mark_lists(graph, vertices, &added.modules);
+    Ok(())
 }
 
 /// The edges that are left out where they would close a cycle, the most important first; then those that are left out

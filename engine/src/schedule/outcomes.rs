@@ -6,7 +6,9 @@ use crate::clock::Moment;
 use crate::graph::Graph;
 use crate::reason::Reason;
 use crate::report::{CheckOutcome, ReportKind, VertexState};
-use crate::resource::{Applied, Cause, CheckEffect, Fault, FaultEffect, PackageOverlap, RepairTarget, VertexTicket};
+use crate::resource::{
+    Applied, Cause, CheckEffect, Fault, FaultEffect, PackageOverlap, RepairTarget, ReportedOnly, VertexTicket,
+};
 use crate::schedule::contradictions::DriftDecision;
 use crate::schedule::package_waits::MissingOutcome;
 use crate::schedule::vertex::{ActionKind, CheckSummary, FollowUp, LastCheck, Phase, ScheduledVertex};
@@ -151,6 +153,13 @@ impl Schedule {
         self.count(slot, CheckOutcome { may_apply: true, differed, failed: result.is_err() });
         self.recent_repairs.end(ticket, now);
         self.record_clean(slot, now);
+        let result = result.or_else(|fault| match self.is_retried_after_list(slot) {
+            true => {
+                let text = format!("{fault}; mgmt tries again after the last module");
+                Ok(Applied::reported_only(ReportedOnly::Warning, text, None))
+            }
+            false => Err(fault),
+        });
         let vertex = &mut self.vertices[slot as usize];
         let Phase::Running(_, start) = vertex.phase else {
             unreachable!("`running_vertex` returns only running vertices")

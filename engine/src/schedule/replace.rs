@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::clock::Moment;
 use crate::graph::diff::{GraphDiff, VertexDiff};
-use crate::graph::{Graph, Vertex};
+use crate::graph::{Edge, Graph, Vertex};
 use crate::id::Id;
 use crate::reason::Reason;
 use crate::resource::Cause;
@@ -62,6 +62,9 @@ impl Schedule {
         let still_running = self.remove_vertices(difference.removed_vertices.iter().map(|number| old_slots[*number]));
         self.slots = slots;
         self.link_replacements(graph);
+        if recheck_failed {
+            self.reopen_checkpoints(graph, now);
+        }
         self.replace_edges(graph);
         self.find_packages(graph);
         self.assign_creation_turns(graph);
@@ -131,6 +134,28 @@ impl Schedule {
             vertex.release_throttle_on_schedule();
             let revision = self.next_revision();
             self.vertices[slot as usize].raise(revision, Cause::Reload, now);
+        }
+    }
+
+    /// Starts the ordered lists over, so that the vertices of a new graph run in their order.
+    fn reopen_checkpoints(&mut self, graph: &Graph, now: Moment) {
+        for number in &graph.lists().checkpoints {
+            let revision = self.next_revision();
+            let checkpoint = &mut self.vertices[self.slots[*number] as usize];
+            if checkpoint.was_ok() {
+                checkpoint.raise(revision, Cause::Reload, now);
+                checkpoint.successors_may_run = false;
+            }
+        }
+    }
+
+    /// Whether an edge orders the work of a new graph. Drift neither waits for an ordered list nor holds one up.
+    fn is_binding(&self, graph: &Graph, edge: &Edge) -> bool {
+        let vertex = |number: usize| &self.vertices[self.slots[number] as usize];
+        if graph.lists().checkpoints.contains(&edge.to) {
+            vertex(edge.from).was_ok() || !vertex(edge.from).has_succeeded()
+        } else {
+            !edge.in_list || !(vertex(edge.to).was_ok() || vertex(edge.to).has_succeeded())
         }
     }
 
@@ -228,8 +253,10 @@ impl Schedule {
     /// Replaces the edges, and counts again what blocks each vertex and what may refresh it.
     fn replace_edges(&mut self, graph: &Graph) {
         let slots = &self.slots;
-        let dependencies = graph.edges().iter().filter(|edge| !edge.order_only);
-        let edges = dependencies.clone().map(|edge| (slots[edge.from], slots[edge.to], edge.notify));
+        let is_dependency = |edge: &&Edge| !edge.order_only && self.is_binding(graph, edge);
+        let dependencies: Vec<_> = graph.edges().iter().filter(is_dependency).collect();
+        let notifies_now = |edge: &Edge| edge.notify && !graph.lists().handlers.contains_key(&edge.to);
+        let edges = dependencies.iter().map(|edge| (slots[edge.from], slots[edge.to], notifies_now(edge)));
         self.successors = Successors::build(self.vertices.len(), edges);
         for vertex in &mut self.vertices {
             vertex.blockers = 0;

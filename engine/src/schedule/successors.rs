@@ -1,7 +1,7 @@
 //! The successors of each vertex: one list of edges, grouped by the vertex that they start at. Rebuilt with every
 //! graph.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Edges by the slot they start at. The list is empty for a slot without edges, and for one that was added later.
 #[derive(Debug, Default)]
@@ -67,6 +67,8 @@ pub(super) struct LateNotifications {
     pub(super) notifiers: Successors,
     /// By the slot of the receiver: the vertices that depend on it and on one of its notifiers.
     pub(super) readers: Successors,
+    /// By the slot of a handler: the checkpoint at the end of its ordered list.
+    pub(super) list_ends: BTreeMap<u32, u32>,
     /// The receivers whose refresh has not been delivered.
     pub(super) owed: BTreeSet<u32>,
 }

@@ -15,7 +15,9 @@ use crate::graph::meta::{Meta, Semaphore};
 use crate::id::Id;
 use crate::reason::{Deferral, Reason};
 use crate::report::{ReportKind, VertexState};
-use crate::resource::{Applied, Cause, DriftParts, Fault, FaultEffect, PackageOverlap, RepairTarget, ResourceTraits};
+use crate::resource::{
+    Applied, Cause, CheckEffect, DriftParts, Fault, FaultEffect, PackageOverlap, RepairTarget, ResourceTraits,
+};
 use crate::schedule::backoff::echoes::EchoDetector;
 use crate::schedule::backoff::{ExponentialBackoff, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairThrottle, TokenBucket};
 use crate::schedule::convergence::Activity;
@@ -152,6 +154,7 @@ pub(crate) struct ScheduledVertex {
     pub(crate) delays_convergence: bool,
     /// The activity that the schedule has counted for this vertex.
     pub(crate) counted_activity: Activity,
+    pub(crate) is_counted_as_advancing: bool,
     /// The last event.
     raised_revision: u64,
     /// The last event before the last check that ended.
@@ -242,6 +245,7 @@ impl ScheduledVertex {
             seen_side_effects: 0,
             delays_convergence: false,
             counted_activity: Activity::Idle,
+            is_counted_as_advancing: false,
             raised_revision: 1,
             checked_revision: 0,
             checking_revision: 0,
@@ -342,6 +346,20 @@ impl ScheduledVertex {
             _ if self.cause == Cause::Poll && !self.delays_convergence => Activity::Polling,
             _ => Activity::Rechecking,
         }
+    }
+
+    /// Whether it is applying the graph, not repairing drift, and will finish without help from outside.
+    pub(crate) fn advances_graph(&self) -> bool {
+        let will_finish = match self.phase {
+            Phase::Idle | Phase::AwaitingWatch => false,
+            Phase::Delayed(_) => self.attempts > 0 && self.meta.retry.is_some(),
+            // Only the wait for a condition has a timeout.
+            Phase::AwaitingRetry(_) => self.traits.check_effect == CheckEffect::Observes,
+            Phase::AwaitingClusterSemaphores => self.fault.is_none(),
+            Phase::AwaitingLocalSemaphores | Phase::AwaitingProgram | Phase::AwaitingPackages => true,
+            Phase::Queued(_) | Phase::Running(..) => true,
+        };
+        will_finish && matches!(self.cause, Cause::First | Cause::Reload | Cause::Refresh)
     }
 
     /// Records that something may have changed.

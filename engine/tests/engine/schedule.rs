@@ -8,6 +8,7 @@
 //!   A vertex whose name starts with `pass` passes refreshes on. Vertices keep their meta from
 //!   earlier `meta` lines. `a'` is another version of `a`. `update` replaces the graph because of other hosts.
 //!   A vertex whose name starts with `pkg` installs a package, and one that starts with `svc` uses what packages ship.
+//!   Vertices called `end…` are the checkpoints of one ordered list, and those called `handler…` its handlers.
 //! - `meta a retry=2 delay=10 poll=5 limit=1/3 sema=x:1 noop`
 //! - `checked a clean`, `checked a TEXT` (drifted), `checked a REASON` (deferred), `checked a ! TEXT` (failed),
 //!   `checked a !? TEXT` (failed, because something does not exist), `checked a + TEXT` (would create a shipped file),
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 use mgmt_engine::failed_repairs::{Aftermath, DeclarationDigest};
 use mgmt_engine::graph::diff::diff_graphs;
+use mgmt_engine::graph::{Edge, OrderedLists};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, IdAllocation, PackageOverlap,
@@ -126,7 +128,7 @@ impl ScriptRun {
         for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
             if let Some((from, to)) = part.split_once("~>") {
                 let (from, to) = (add(&mut graph, from.trim()), add(&mut graph, to.trim()));
-                graph.insert_edge(mgmt_engine::graph::Edge::order(from, to));
+                graph.insert_edge(Edge::order(from, to));
                 continue;
             }
             if let Some((from, to)) = part.split_once("..>") {
@@ -141,7 +143,8 @@ impl ScriptRun {
             match ends {
                 Some((from, to)) => {
                     let (from, to) = (add(&mut graph, from.trim()), add(&mut graph, to.trim()));
-                    graph.connect(from, to, notify);
+                    let in_list = graph.vertices()[from].id.name.starts_with("end");
+                    graph.insert_edge(Edge { in_list, ..Edge::dependency(from, to, notify) });
                 }
                 None => {
                     add(&mut graph, part);
@@ -149,6 +152,12 @@ impl ScriptRun {
             }
         }
         graph.finish(&[]).expect("scripts have no cycles");
+        let named = |start: &str| {
+            BTreeSet::from_iter((0..graph.vertices().len()).filter(|it| graph.vertices()[*it].id.name.starts_with(start)))
+        };
+        let checkpoints = named("end");
+        let handlers = named("handler").into_iter().filter_map(|it| Some((it, *checkpoints.last()?))).collect();
+        graph.set_lists(OrderedLists { checkpoints, handlers });
         let difference = diff_graphs(&self.graph, &graph);
         let ids = |graph: &Graph| Vec::from_iter(graph.vertices().iter().map(|vertex| vertex.id.clone()));
         let has_same_shape = ids(&graph) == ids(&self.graph) && graph.all_edges().eq(self.graph.all_edges());

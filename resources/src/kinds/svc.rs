@@ -11,17 +11,19 @@ mod install;
 mod lost_process;
 pub mod name;
 mod nginx;
+mod not_running;
 pub(crate) mod objects;
 mod refresh_command;
 mod repair;
 mod sockets;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Fault, Purpose, Resource, ResourceTraits,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Fault, Forecast, Purpose, Resource, ResourceTraits,
     ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
@@ -42,6 +44,7 @@ use crate::kinds::svc::forecast::PlannedUnit;
 use crate::kinds::svc::history::UnitHistory;
 use crate::kinds::svc::init_script::{InitScript, has_dead_daemon};
 use crate::kinds::svc::install::{KnownLinks, LinkChanges};
+use crate::kinds::svc::not_running::StoppedRefresh;
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::traits::{KindTraits, Subject};
 
@@ -83,9 +86,15 @@ that, so set `meta.poll` to have the agent notice it.
 ## Reloading and restarting
 
 When another resource changes and notifies the service (a refresh), mgmt reloads the unit, or restarts it if it does
-not support reloading. Units that are stopped or were just started are not refreshed. If a service ignores some
-settings on reload, set `refresh: restart` or `refreshcmd`. mgmt cannot tell if a service rejects its
-configuration after a successful reload command, as nginx does for a port in use.
+not support reloading. A plan shows which. A unit that mgmt has just started is not refreshed, except at the end of
+a list with `ordered: true`. If a service ignores some settings on reload, set `refresh: restart` or `refreshcmd`.
+
+A notified unit that has failed is restarted, unless it is declared stopped, masked or a one-shot. A stopped unit
+without `state` stays stopped. If it is enabled, mgmt warns, unless it is a one-shot, is activated by a socket, timer or
+path unit, or has an unmet condition. To have a stopped unit started, set `state: running`.
+
+A service may not accept a reload right after its start, for example by its package. During its first 20 seconds, mgmt
+therefore repeats a failed reload or `refreshcmd`, and restarts the service if the reload ended it.
 
 When the agent reverts an edit or a `chmod` of a file, it skips the restart if the service cannot have read the drift:
 the drift lasted at most ten seconds, and systemd neither started nor reloaded the unit meanwhile. The event says so.
@@ -260,29 +269,15 @@ impl Resource for Svc {
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {
-        let is_plan = context.purpose != Purpose::Converge;
-        if self.desired == DesiredUnitState::default() && (is_plan || !context.refresh_pending) {
-            if !is_plan && !self.host.single_run {
-                self.observe().await;
-            }
-            return Ok(CheckResult::Converged);
+        let result = self.check_state(context).await?;
+        let is_planned_refresh = context.purpose != Purpose::Converge && context.refresh_pending;
+        if !is_planned_refresh || result != CheckResult::Converged || self.desired.state == Some(RunState::Stopped) {
+            return Ok(result);
         }
-        let mut result = self.compare(context).await;
-        if is_plan {
-            let unit = PlannedUnit {
-                name: &self.unit,
-                files: &self.files,
-                desired: self.desired,
-                may_change: self.may_change(),
-            };
-            result = unit.forecast(result, context);
-        }
-        match result {
-            Err(_) if self.manager().is_disconnected() => Ok(CheckResult::not_ready("systemd to reconnect to D-Bus")),
-            Ok(CheckResult::Drifted(drift)) if is_plan && !self.may_change() => {
-                Ok(CheckResult::Unknown(format!("it {drift}, and changing it needs root or a polkit rule")))
-            }
-            result => result,
+        // If the unit cannot be read, the plan has only `planned_refresh`.
+        match self.describe_refresh(context).await {
+            Ok(Some(words)) => Err(Fault::with_forecast(Forecast::Refresh, words)),
+            Ok(None) | Err(_) => Ok(result),
         }
     }
 
@@ -313,6 +308,64 @@ impl Svc {
 
     fn may_change(&self) -> bool {
         self.session || rights::is_root()
+    }
+
+    async fn check_state(&self, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {
+        let is_plan = context.purpose != Purpose::Converge;
+        if self.desired == DesiredUnitState::default() && (is_plan || !context.refresh_pending) {
+            if !is_plan && !self.host.single_run {
+                self.observe().await;
+            }
+            return Ok(CheckResult::Converged);
+        }
+        let mut result = self.compare(context).await;
+        if is_plan {
+            let unit = PlannedUnit {
+                name: &self.unit,
+                files: &self.files,
+                desired: self.desired,
+                may_change: self.may_change(),
+            };
+            result = unit.forecast(result, context);
+        }
+        match result {
+            Err(_) if self.manager().is_disconnected() => Ok(CheckResult::not_ready("systemd to reconnect to D-Bus")),
+            Ok(CheckResult::Drifted(drift)) if is_plan && !self.may_change() => {
+                Ok(CheckResult::Unknown(format!("it {drift}, and changing it needs root or a polkit rule")))
+            }
+            result => result,
+        }
+    }
+
+    /// What a refresh would do after the planned changes. `None` if the present unit does not tell.
+    async fn describe_refresh(&self, context: &CheckContext) -> Result<Option<String>, Fault> {
+        let planned = &context.planned_effects;
+        let unit = self.manager().read_unit(&self.unit).await?;
+        if unit.load != LoadState::Loaded {
+            return Ok(None);
+        }
+        if matches!(unit.active, ActiveState::Inactive | ActiveState::Failed) {
+            // An earlier package may start it.
+            return Ok(match StoppedRefresh::of(&unit, self.desired, self.manager()).await? {
+                _ if planned.package().is_some() => None,
+                StoppedRefresh::Restart => Some("would be restarted, because it has failed".to_owned()),
+                StoppedRefresh::Missed(why) => Some(format!("would not be refreshed: {why}")),
+                StoppedRefresh::Needless | StoppedRefresh::Skipped => {
+                    Some("would be refreshed only if it is running by then".to_owned())
+                }
+            });
+        }
+        if self.on_refresh.is_some() || self.refreshcmd.is_some() {
+            return Ok(None);
+        }
+        // An effect on a directory above, as that of a command, says nothing about these files.
+        let is_written = |path: &PathBuf| {
+            planned.effect_on(path).is_some_and(|(changed, ..)| changed == path) || planned.effect_below(path).is_some()
+        };
+        let environment: Vec<_> = self.files.settings().environment_files().collect();
+        let needs_restart = self.files.unit_paths.iter().chain(&self.files.drop_ins).chain(&environment).any(is_written);
+        let is_reloaded = !needs_restart && !unit.needs_reload && self.reload_suffices(&unit).await?;
+        Ok(Some(if is_reloaded { "would be reloaded" } else { "would be restarted" }.to_owned()))
     }
 
     /// Follows a unit that is only refreshed. If it cannot be read, a later refresh just restarts it.

@@ -91,6 +91,9 @@ fn apply<T>(
     // Uses a state directory of its own, because an agent may be running for the same host name.
     let (mut source, host_dir, mut options, state) =
         source::prepare_run(&args.source, &args.host_dir, &args.common, Some("apply"))?;
+    if !args.common.tmp_prefix {
+        host_dir.follow_renames(&args.host_dir);
+    }
     options.site.front_end.chooses_once = args.source.puppet.chooses();
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let mut host = source::local_host(&host_dir, &source, args.common.noop)?;

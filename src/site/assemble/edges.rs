@@ -2,6 +2,7 @@
 
 pub(super) mod environments;
 pub(super) mod modules;
+pub(super) mod ordered_lists;
 pub(super) mod translated;
 mod written_order;
 
@@ -65,6 +66,7 @@ pub(super) fn add_edges(
     let (mut locations, mut optional, mut order) = (HashMap::new(), Vec::new(), Vec::new());
     let (mut idle_notifications, mut leftover, mut modules) = (BTreeMap::new(), Vec::new(), ModuleEdges::default());
     let module_places = &vertices.gaps.module_order_places;
+    let list_edges = ordered_lists::ListEdges::of(&vertices.gaps);
     for edge in &expand_groups(vertices.edges.iter().chain(&listed_edges), &vertices.groups) {
         let ends = [("from", &edge.from), ("to", &edge.to)]
             .map(|(side, id)| resolve_end(graph, (vertices, &vertices.items), edge, side, id, problems));
@@ -87,7 +89,8 @@ pub(super) fn add_edges(
             {
                 leftover.push(Edge::dependency(from_number, to_number, true));
             } else if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
-                graph.connect(from_number, to_number, edge.notify);
+                let in_list = list_edges.contains(edge);
+                graph.insert_edge(Edge { in_list, ..Edge::dependency(from_number, to_number, edge.notify) });
                 if !edge.notify && !module_places.is_empty() {
                     let is_generated = edge.key.is_none() && module_places.contains(&edge.location);
                     if is_generated { &mut modules.generated } else { &mut modules.written }
@@ -366,8 +369,8 @@ impl EdgeLocations {
         let location = edges.iter().filter_map(|edge| self.locations.get(&(edge.from, edge.to))).min();
         let hint = match edges.iter().any(|edge| self.modules.is_only_generated(edge)) {
             true => {
-                "a module's `after` makes all its resources wait: remove one `after` on this path, or move the resource \
-                 that needs a later module into that module"
+                "`ordered: true` or a module's `after` makes all its resources wait: remove one `after` on this path, or \
+                 move the resource that needs a later module into that module"
             }
             false => "each resource has to run before the next: remove one `after` or `notify` on this path",
         };

@@ -75,6 +75,27 @@ pub(super) struct ExpansionGaps {
     pub(super) module_order_places: HashSet<SourceLocation>,
     /// The order that no item expresses, because a module has no resources on this host.
     pub(super) empty_module_order: Vec<EmptyModuleOrder>,
+    /// The order that continues through modules that this host skips.
+    pub(super) skipped_module_order: Vec<SkippedModuleOrder>,
+    /// The `use` lists with `ordered: true`. A list comes before the lists in its modules.
+    pub(super) ordered_lists: Vec<OrderedList>,
+}
+
+/// A `use` list with `ordered: true`.
+#[derive(Debug, Clone)]
+pub(super) struct OrderedList {
+    /// The position of `ordered`, and of the `edges` items that it generates.
+    pub(super) place: SourceLocation,
+    /// The `noop` at the end of each module that has resources, in order.
+    pub(super) ends: Vec<Id>,
+}
+
+/// What waits for a skipped module runs after what that module would have waited for.
+#[derive(Debug, Clone)]
+pub(super) struct SkippedModuleOrder {
+    /// Like [`EmptyModuleOrder::from`].
+    pub(super) from: [Id; 2],
+    pub(super) later: Vec<Id>,
 }
 
 /// The `noop` at the end of a module waits for what the module's resources would have waited for.

@@ -12,7 +12,7 @@ use std::fmt;
 use mgmt_base::diagnostic::{Escaped, GraphProblems};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_engine::Id;
-use mgmt_engine::graph::{Edge, Graph};
+use mgmt_engine::graph::{Edge, Graph, OrderedLists};
 use serde::{Deserialize, Serialize};
 
 use super::expand::Expansion;
@@ -90,11 +90,14 @@ impl GraphPart {
     /// The graph of the members. An order that led through other vertices stays.
     pub fn cut_from(&self, whole: &Graph) -> Graph {
         let (mut part, mut numbers) = (Graph::new(whole.name()), Vec::new());
-        for vertex in whole.vertices() {
-            let member = self.members.get(&vertex.id).map(|membership| match membership {
-                Membership::KeepsRefresh => left_out::stand_in(vertex),
-                Membership::Notified | Membership::Needed => vertex.clone(),
-            });
+        let OrderedLists { checkpoints, handlers } = whole.lists();
+        for (number, vertex) in whole.vertices().iter().enumerate() {
+            let member = match self.members.get(&vertex.id) {
+                Some(Membership::KeepsRefresh) => Some(left_out::stand_in(vertex)),
+                Some(Membership::Notified | Membership::Needed) => Some(vertex.clone()),
+                // Refreshes wait for the end of their list in a partial run too.
+                None => checkpoints.contains(&number).then(|| vertex.clone()),
+            };
             numbers.push(member.map(|member| part.add(member).expect("the ids of a graph differ")));
         }
         // For each vertex: the members before it with no member in between, and whether that is a mere order.
@@ -124,6 +127,10 @@ impl GraphPart {
                 part.notify_late(from, to);
             }
         }
+        part.set_lists(OrderedLists {
+            checkpoints: checkpoints.iter().filter_map(|number| numbers[*number]).collect(),
+            handlers: handlers.iter().filter_map(|(handler, end)| numbers[*handler].zip(numbers[*end])).collect(),
+        });
         part
     }
 }
@@ -145,7 +152,9 @@ fn find_members(graph: &Graph, choices: &[Choice]) -> BTreeMap<usize, Membership
             members.extend((membership == Membership::Notified).then_some((number, Membership::KeepsRefresh)));
         } else if members.get(&number) < Some(&membership) {
             members.insert(number, membership);
-            let is_needed = |edge: &&Edge| !edge.order_only && (!edge.notify || membership == Membership::Needed);
+            let is_needed = |edge: &&Edge| {
+                !edge.order_only && !edge.in_list && (!edge.notify || membership == Membership::Needed)
+            };
             unvisited.extend(incoming[number].iter().filter(is_needed).map(|edge| (edge.from, Membership::Needed)));
             unvisited
                 .extend(outgoing[number].iter().filter(|edge| edge.notify).map(|edge| (edge.to, Membership::Notified)));

@@ -20,7 +20,7 @@ pub const TOP_KEYS: [&str; 9] =
     ["graph", "comment", "types", "resources", "collect", "edges", "hosts", "remote", "hostname"];
 
 /// The keys of the second format, and the one that marks the first.
-pub(super) const SECOND_FORMAT_KEYS: [&str; 14] = [
+pub(super) const SECOND_FORMAT_KEYS: [&str; 15] = [
     "graph",
     "comment",
     "resources",
@@ -32,6 +32,7 @@ pub(super) const SECOND_FORMAT_KEYS: [&str; 14] = [
     "entries",
     "layers",
     "use",
+    "ordered",
     "meta",
     "deploy",
     "prune",
@@ -110,7 +111,7 @@ impl<'d> TopLevelKeys<'d> {
             "edges" => self.edges = value,
             "deploy" if self.format == GraphFormat::Second => problems.extend(DeploySettings::read(pair.value).1),
             // The expansion reads them.
-            "hosts" | "values" | "entries" | "layers" | "use" | "meta" | "sections" | "prune"
+            "hosts" | "values" | "entries" | "layers" | "use" | "ordered" | "meta" | "sections" | "prune"
                 if self.format == GraphFormat::Second => {}
             "values" | "entries" | "layers" | "use" | "meta"
                 if value.is_some_and(|value| value.as_text().is_none() && !value.is_used_by_alias()) =>

@@ -14,6 +14,7 @@ use super::crashes::CRASHES_MAX;
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::lost_process::LostProcess;
 use super::nginx::NginxWorkers;
+use super::not_running::StoppedRefresh;
 use super::refresh_command::RefreshCommand;
 use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
@@ -39,6 +40,11 @@ const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
 const INSTANT_REPAIR_MAX: Duration = Duration::from_millis(1500);
 /// For this long, a service that systemd calls active may still be about to read its files, and so meet longer drift.
 const START_UP_MAX: Duration = Duration::from_secs(300);
+/// For this long after its start, a service may be unable to reload, for example because its control socket is missing.
+const FIRST_RELOAD_MAX: Duration = Duration::from_secs(20);
+/// The first delay before such a reload is repeated. Each further delay is twice as long, up to the maximum.
+const RELOAD_DELAY_MIN: Duration = Duration::from_millis(500);
+const RELOAD_DELAY_MAX: Duration = Duration::from_secs(4);
 
 impl Svc {
     /// Repairs the differences that the check has found.
@@ -380,7 +386,7 @@ impl Svc {
         }
         let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating);
         let applied = match &self.refreshcmd {
-            _ if !is_running => self.refresh_stopped(&sockets, context).await?,
+            _ if !is_running => self.refresh_stopped(&unit, &sockets, context).await?,
             Some(command) => self.run_refreshcmd(command, &unit, context).await?,
             None => self.refresh_running(&unit, &sockets, context).await?,
         };
@@ -392,12 +398,68 @@ impl Svc {
         })
     }
 
-    /// The next connection starts the service with its new configuration, but only on the port of its socket.
-    async fn refresh_stopped(&self, sockets: &PortSockets<'_>, context: &ApplyContext) -> Result<Applied, Fault> {
-        Ok(match &sockets.update(None, context).await?[..] {
-            [] => Applied::Unchanged,
-            restarted => Applied::changed(format!("restarted {}", restarted.join(", "))),
+    async fn refresh_stopped(
+        &self,
+        unit: &SystemdUnit,
+        sockets: &PortSockets<'_>,
+        context: &ApplyContext,
+    ) -> Result<Applied, Fault> {
+        // The next connection starts the service with its new configuration, but only on the port of its socket.
+        let restarted = sockets.update(None, context).await?;
+        Ok(match StoppedRefresh::of(unit, self.desired, self.manager()).await? {
+            StoppedRefresh::Restart => {
+                self.run_check(context).await?;
+                // Its failures may have used up StartLimitBurst=.
+                self.manager().reset_failed(&self.unit).await?;
+                self.restart(context).await?;
+                Applied::changed("restarted, because it had failed")
+            }
+            _ if !restarted.is_empty() => Applied::changed(format!("restarted {}", restarted.join(", "))),
+            StoppedRefresh::Needless => Applied::Unchanged,
+            StoppedRefresh::Skipped => Applied::Noted("skipped, because it is stopped".into()),
+            StoppedRefresh::Missed(why) => {
+                tracing::warn!("svc: {} was notified, but not refreshed: {why}", self.unit);
+                Applied::Noted(format!("skipped: {why}").into())
+            }
         })
+    }
+
+    async fn restart(&self, context: &ApplyContext) -> Result<(), Fault> {
+        if !self.run_job(JobType::Restart, "restart", context).await? {
+            return Err(job_replaced_fault("restart"));
+        }
+        self.confirm_running("restart", context).await
+    }
+
+    /// Runs a reload, and repeats a failed one while the service may still be starting. Returns false if the service
+    /// has ended instead, and needs a restart.
+    async fn reload_patiently<F: Future<Output = Result<(), Fault>>>(
+        &self,
+        unit: &SystemdUnit,
+        context: &ApplyContext,
+        reload: impl Fn() -> F,
+    ) -> Result<bool, Fault> {
+        let age = Clock::wall().duration_since(unit.started_at).unwrap_or(FIRST_RELOAD_MAX);
+        let start = Instant::now();
+        let patience = context.deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(start) / 2);
+        let deadline = start + FIRST_RELOAD_MAX.saturating_sub(age).min(patience);
+        let mut delay = RELOAD_DELAY_MIN;
+        loop {
+            let Err(fault) = reload().await else { return Ok(true) };
+            let left = deadline.saturating_duration_since(Instant::now());
+            let unit = self.read_unit().await?;
+            let has_ended = matches!(unit.active, ActiveState::Inactive | ActiveState::Failed);
+            if unit.awaits_restart() || (has_ended && !left.is_zero()) {
+                return Ok(false);
+            } else if left.is_zero() {
+                return Err(fault);
+            }
+            tokio::select! {
+                biased;
+                () = context.stop.wait_for(Urgency::Cancel) => return Err(fault),
+                () = tokio::time::sleep(delay.min(left)) => delay = (delay * 2).min(RELOAD_DELAY_MAX),
+            }
+        }
     }
 
     /// Logs and returns why a configured port is not in effect.
@@ -440,24 +502,20 @@ impl Svc {
         // Between two automatic restarts, no process runs that could reload anything.
         if !unit.awaits_restart() && self.reload_suffices(unit).await? {
             let nginx = NginxWorkers::of(self.manager(), &self.unit).await?;
-            match self.run_job(JobType::Reload, "reload", context).await {
-                Ok(true) => {
-                    if let Some(nginx) = nginx {
-                        nginx.confirm_reload(context).await?;
-                    }
-                    self.confirm_running("reload", context).await?;
-                    return self.report_refresh("reloaded", unit).await;
+            let reload = || async {
+                if !self.run_job(JobType::Reload, "reload", context).await? {
+                    return Err(job_replaced_fault("reload"));
                 }
-                Ok(false) => return Err(job_replaced_fault("reload")),
-                // It has just ended, and systemd is about to restart it.
-                Err(_) if self.read_unit().await?.awaits_restart() => {}
-                Err(fault) => return Err(fault),
+                self.confirm_running("reload", context).await
+            };
+            if self.reload_patiently(unit, context, reload).await? {
+                if let Some(nginx) = nginx {
+                    nginx.confirm_reload(context).await?;
+                }
+                return self.report_refresh("reloaded", unit).await;
             }
         }
-        if !self.run_job(JobType::Restart, "restart", context).await? {
-            return Err(job_replaced_fault("restart"));
-        }
-        self.confirm_running("restart", context).await?;
+        self.restart(context).await?;
         Ok(Applied::changed("restarted"))
     }
 
@@ -484,7 +542,9 @@ impl Svc {
         self.run_check(context).await?;
         // The command may restart the unit.
         self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
-        command.run(&context.stop).await?;
+        if !self.reload_patiently(unit, context, || command.run(&context.stop)).await? {
+            return self.restart(context).await.map(|()| Applied::changed("restarted"));
+        }
         self.confirm_running("refreshcmd", context).await?;
         self.report_refresh("ran refreshcmd", unit).await
     }
@@ -500,7 +560,7 @@ impl Svc {
     }
 
     /// Whether a refresh has to reload the running unit instead of restarting it.
-    async fn reload_suffices(&self, unit: &SystemdUnit) -> Result<bool, Fault> {
+    pub(super) async fn reload_suffices(&self, unit: &SystemdUnit) -> Result<bool, Fault> {
         match self.on_refresh {
             Some(RefreshAction::Restart) => Ok(false),
             Some(RefreshAction::Reload) if !unit.can_reload => {

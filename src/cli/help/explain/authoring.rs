@@ -12,7 +12,7 @@ pub(super) const HOSTS_DOC: &str = "Apply only on hosts that match any listed na
     `role=web`. Add `&env=prod` to keep only hosts with that label, or `!web1` to exclude a host.";
 
 /// The top-level keys that only the second format has.
-pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
+pub const TOP_KEY_DOCS: [KeyDoc; 9] = [
     key_doc(
         "sections",
         "",
@@ -22,6 +22,11 @@ pub const TOP_KEY_DOCS: [KeyDoc; 8] = [
     key_doc("entries", "", "The keys and defaults for entries of a list or map value."),
     key_doc("layers", "", "Value overrides for selected hosts (`mgmt explain layers`)."),
     key_doc("use", "", "The modules to include (`mgmt explain modules`)."),
+    key_doc(
+        "ordered",
+        "false",
+        "Run the modules in `use` in written order, like the roles of a playbook, and refresh services last.",
+    ),
     key_doc("meta", "", "`meta` defaults for this file's resources and modules, such as `noop: true`."),
     key_doc(
         "prune",
@@ -265,6 +270,9 @@ pub const MODULES: ProseTopic = ProseTopic {
         "Names of packages, units, files, users and keys are global. Duplicate declarations are merged unless they \
          conflict. A resource with a `path` needs no name, and edges may use the path. A `name` given alongside a path \
          is local to the module, as are exec, noop, timer, msg and line names. From outside, write exec[app/migrate].",
+        "Modules run in parallel. With `ordered: true` beside `use`, they run in written order, a failure blocks the \
+         later ones, and services are refreshed after the last one. A service that a resource lists in `after` is \
+         refreshed before that resource instead.",
         "A graph can also be a directory. If the directory name ends in .d, its *.yaml files form one graph, each with \
          its own values and format. Otherwise, mgmt reads its graph.yaml. Modules, templates and value files are \
          watched like the graph file.",

@@ -9,7 +9,7 @@ use mgmt_engine::Id;
 use mgmt_engine::graph::{Cycle, Edge, Graph};
 
 use crate::assemble::automatic::reachable;
-use crate::assemble::model::{EmptyModuleOrder, VertexTable};
+use crate::assemble::model::{EmptyModuleOrder, SkippedModuleOrder, VertexTable};
 
 /// The origins of the dependencies in a graph with ordered modules, as pairs of vertex numbers.
 #[derive(Default)]
@@ -97,18 +97,50 @@ impl ModuleEdges {
     }
 }
 
+/// The vertices that a resource or a group of names stands for.
+fn numbers(graph: &Graph, vertices: &VertexTable, id: &Id) -> Vec<usize> {
+    let members = vertices.groups.get(id).map_or(std::slice::from_ref(id), Vec::as_slice);
+    members.iter().filter_map(|id| graph.number(id).or(vertices.other_names.get(id).copied())).collect()
+}
+
+fn first_existing(graph: &Graph, vertices: &VertexTable, ids: &[Id]) -> Vec<usize> {
+    ids.iter().map(|id| numbers(graph, vertices, id)).find(|found| !found.is_empty()).unwrap_or_default()
+}
+
+/// Continues the order of modules through skipped ones, without a dependency. These edges yield to all others.
+///
+/// If a resource cannot wait for the end of a module without a cycle, it waits for each of its members where it can.
+pub(in crate::assemble) fn order_through_skipped_modules(
+    graph: &mut Graph,
+    vertices: &VertexTable,
+    modules: &ModuleEdges,
+) -> Result<(), Cycle> {
+    let mut edges = Vec::new();
+    for SkippedModuleOrder { from, later } in &vertices.gaps.skipped_module_order {
+        let later: Vec<_> = later.iter().flat_map(|id| numbers(graph, vertices, id)).collect();
+        for from in first_existing(graph, vertices, from) {
+            edges.extend(later.iter().map(|to| Edge::order(from, *to)));
+        }
+    }
+    if edges.is_empty() {
+        return Ok(());
+    }
+    let generated: BTreeSet<_> = modules.generated.iter().map(|(from, to)| (*to, *from)).collect();
+    let of_members = |edge: Edge| {
+        generated.range((edge.from, 0)..(edge.from + 1, 0)).map(move |(_, member)| Edge::order(*member, edge.to))
+    };
+    let edges: Vec<_> = graph.finish(&edges)?.into_iter().flat_map(of_members).collect();
+    graph.finish(&edges).map(drop)
+}
+
 /// Continues the order of modules through those without resources.
 ///
 /// Earlier releases lacked these edges, so they yield to all others. If the end of a module cannot wait without a
 /// cycle, each of its successors waits where it can.
 pub(in crate::assemble) fn order_through_empty_modules(graph: &mut Graph, vertices: &VertexTable) -> Result<(), Cycle> {
-    let numbers = |id: &Id| {
-        let members = vertices.groups.get(id).map_or(std::slice::from_ref(id), Vec::as_slice);
-        Vec::from_iter(members.iter().filter_map(|id| graph.number(id).or(vertices.other_names.get(id).copied())))
-    };
     let mut pairs = BTreeSet::new();
     for EmptyModuleOrder { from, end } in &vertices.gaps.empty_module_order {
-        let from = from.iter().map(numbers).find(|found| !found.is_empty()).unwrap_or_default();
+        let from = first_existing(graph, vertices, from);
         pairs.extend(from.into_iter().filter_map(|from| Some((from, graph.number(end)?))));
     }
     let mut successors = BTreeMap::from_iter(pairs.iter().map(|(_, end)| (*end, Vec::new())));

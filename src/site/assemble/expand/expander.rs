@@ -11,7 +11,7 @@ use mgmt_base::diagnostic::{
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::normalize_path;
 
-use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ModuleCaller, ModuleEdge};
+use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ListStep, ModuleCaller, ModuleEdge};
 use super::trail::TrailWalk;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
@@ -66,6 +66,10 @@ pub(super) struct ExpansionPass {
     pub(super) used_modules: HashMap<String, SourceLocation>,
     /// The `after` and `notify` of these uses.
     pub(super) module_edges: Vec<ModuleEdge>,
+    /// The `after` of the uses that this host skips.
+    pub(super) skipped_edges: Vec<ModuleEdge>,
+    /// The modules of ordered lists, in the order in which their expansion ended.
+    pub(super) list_steps: Vec<ListStep>,
     /// The modules that are being expanded, outermost first.
     pub(super) open_modules: Vec<PathBuf>,
     /// The `use` of each of them.

@@ -59,6 +59,7 @@ impl Expander<'_> {
             .filter_map(|item| Some((item.get("name")?.text()?, &**item)))
             .collect();
         let start = self.pass.items.len();
+        let steps = self.pass.list_steps.len();
         let errors = self.problems.errors();
         let result = self.expand_rounds(section, node, module, file, &earlier);
         self.walk.note((&key, result.is_ok()));
@@ -66,6 +67,7 @@ impl Expander<'_> {
         self.require(result.is_ok() || !is_use);
         if let Err(Unavailable::Waiting(_)) = result {
             self.pass.items.truncate(start);
+            self.pass.list_steps.truncate(steps);
             self.pass.items.extend(
                 last.iter()
                     .map(|item| Arc::new(ExpandedItem { is_kept: true, place: node.place(), ..(**item).clone() })),
@@ -77,7 +79,13 @@ impl Expander<'_> {
         }
         match result {
             Ok(()) => {}
-            Err(Unavailable::Waiting(reason)) => self.add_placeholder(section, node, module, &file.scope, reason),
+            Err(Unavailable::Waiting(reason)) => {
+                self.add_placeholder(section, node, module, &file.scope, reason);
+                if is_use {
+                    let prefix = format!("{}at {}/", module.prefix, self.problems.place(node.place()));
+                    self.add_list_step(module, prefix, start);
+                }
+            }
             Err(_) => {
                 self.pass.result.gaps.has_errors = true;
                 self.pass.result.may_lack_secrets |= is_use && self.problems.errors() > errors;

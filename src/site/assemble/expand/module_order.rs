@@ -1,4 +1,4 @@
-//! Turns `after` and `notify` of a `use`, and references to `module[NAME]`, into plain edges.
+//! Turns `ordered`, the `after` and `notify` of a `use`, and references to `module[NAME]` into plain edges.
 //!
 //! A module that others wait for gets a `noop` that comes after all its resources, so two modules need as many edges as
 //! they have resources, and not their product.
@@ -6,15 +6,16 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use indexmap::IndexMap;
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, suggest_word};
 use mgmt_engine::Id;
 use mgmt_resources::traits::Subject;
 
 use super::expander::ExpansionPass;
 use super::merge::objects;
-use super::output::{ExpandedItem, ItemOrigin, ItemSection, ModuleEdge, ModuleUse};
+use super::output::{ExpandedItem, ItemOrigin, ItemSection, ListStep, ModuleEdge, ModuleUse};
 use crate::assemble::kinds::{JUNCTION, KindTable};
-use crate::assemble::model::EmptyModuleOrder;
+use crate::assemble::model::{EmptyModuleOrder, OrderedList, SkippedModuleOrder};
 use crate::jinja::{DataEntry, Datum};
 
 /// The kind and the name of a resource.
@@ -29,6 +30,7 @@ struct ModuleOrder<'p> {
     finished: BTreeSet<String>,
     /// Each `after` of a `use`.
     waits: Vec<ModuleWait<'p>>,
+    skipped: Vec<SkippedModuleOrder>,
     added: Vec<Arc<ExpandedItem>>,
     problems: Vec<GraphProblem>,
 }
@@ -38,6 +40,26 @@ struct ModuleWait<'p> {
     awaited: EdgeEnd,
     /// The things that the awaited side declares too. Their resources do not wait.
     shared: HashSet<(&'static str, String)>,
+}
+
+/// What the name of a module refers to on this host, with the module's prefix.
+enum NamedModule {
+    Used(String),
+    Skipped(String),
+    Unknown,
+}
+
+/// The module that an `after` of a `use` names. `module[…]` is optional there.
+fn awaited_module(reference: &str) -> Option<&str> {
+    module_name(reference).or(Some(reference).filter(|text| !text.is_empty() && !text.contains('[')))
+}
+
+fn end_of(prefix: &str) -> EdgeEnd {
+    (JUNCTION.name.to_owned(), end_name(prefix))
+}
+
+fn id_of((kind, name): &EdgeEnd) -> Id {
+    Id::new(kind, name)
 }
 
 fn module_name(reference: &str) -> Option<&str> {
@@ -63,6 +85,7 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
         identity: String::new(),
         meta: Vec::new(),
         for_modules: Vec::new(),
+        ordered_at: None,
     };
     let mut order = ModuleOrder {
         pass,
@@ -70,6 +93,7 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
         root: Arc::new(root),
         finished: BTreeSet::new(),
         waits: Vec::new(),
+        skipped: Vec::new(),
         added: Vec::new(),
         problems: Vec::new(),
     };
@@ -79,7 +103,7 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
         let resolve = |reference: &Datum| match reference.text().as_deref().and_then(module_name) {
             Some(_) if item.note.is_elsewhere => None,
             Some(name) => order
-                .module_end(&item.module, name, reference)
+                .module_end(&item.module, name, reference, || ends(item).map(|(end, _)| id_of(&end)).collect())
                 .map(|prefix| reference.with_text(&format!("noop[{}]", end_name(&prefix)))),
             None => Some(reference.clone()),
         };
@@ -87,7 +111,10 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
         replaced.insert(number, Datum::list(after.iter().filter_map(resolve).collect(), item.place));
     }
     let empty_module_order = order.empty_module_order();
-    let ModuleOrder { added, problems, .. } = order;
+    let ordered_lists = order.order_lists();
+    let ModuleOrder { added, problems, skipped, .. } = order;
+    pass.result.gaps.ordered_lists = ordered_lists;
+    pass.result.gaps.skipped_module_order = skipped;
     pass.result.gaps.empty_module_order = empty_module_order;
     replaced.into_iter().for_each(|(number, after)| Arc::make_mut(&mut pass.items[number]).set("after", after));
     let edges = added.iter().filter(|item| matches!(item.section, ItemSection::Edges));
@@ -117,22 +144,40 @@ impl<'p> ModuleOrder<'p> {
         self.added.push(Arc::new(edge));
     }
 
-    /// The prefix of the module that a file calls `name`, once that has its `noop`. `None` if it is not on this host.
-    fn module_end(&mut self, user: &ModuleUse, name: &str, reference: &Datum) -> Option<String> {
-        let (pass, place) = (self.pass, reference.place);
+    fn find_module(&self, user: &ModuleUse, name: &str) -> NamedModule {
         // A module may name its own modules, and those beside it and above it.
         let outer = user.prefix.rmatch_indices('/').map(|(slash, _)| &user.prefix[..=slash]).chain([""]);
-        let is_unused =
-            |prefix: &String| pass.result.gaps.unused_modules.iter().any(|unused| prefix.starts_with(unused));
-        let prefix = outer
-            .map(|outer| format!("{outer}{name}/"))
-            .find(|prefix| pass.used_modules.contains_key(prefix) || is_unused(prefix));
-        let prefix = match prefix {
-            Some(prefix) => Some(prefix).filter(|prefix| pass.used_modules.contains_key(prefix))?,
-            None if pass.result.gaps.has_unnamed_modules || pass.result.gaps.has_errors => {
+        for prefix in outer.map(|outer| format!("{outer}{name}/")) {
+            if self.pass.used_modules.contains_key(&prefix) {
+                return NamedModule::Used(prefix);
+            }
+            if let Some(unused) = self.pass.result.gaps.unused_modules.iter().find(|it| prefix.starts_with(*it)) {
+                return NamedModule::Skipped(unused.clone());
+            }
+        }
+        NamedModule::Unknown
+    }
+
+    /// The prefix of the module that a file calls `name`, once that has its `noop`. `None` if it is not on this host.
+    /// `waiters` returns the resources that wait for the module.
+    fn module_end(
+        &mut self,
+        user: &ModuleUse,
+        name: &str,
+        reference: &Datum,
+        waiters: impl FnOnce() -> Vec<Id>,
+    ) -> Option<String> {
+        let (pass, place) = (self.pass, reference.place);
+        let prefix = match self.find_module(user, name) {
+            NamedModule::Used(prefix) => prefix,
+            NamedModule::Skipped(prefix) => {
+                self.order_through_skipped(prefix, &waiters());
+                return None;
+            }
+            NamedModule::Unknown if pass.result.gaps.has_unnamed_modules || pass.result.gaps.has_errors => {
                 format!("{}{name}/", user.prefix)
             }
-            None => {
+            NamedModule::Unknown => {
                 let hint = suggest_word(
                     name,
                     pass.used_modules.keys().map(|prefix| prefix.trim_end_matches('/')).collect::<BTreeSet<_>>(),
@@ -143,16 +188,91 @@ impl<'p> ModuleOrder<'p> {
                 return None;
             }
         };
-        if self.finished.insert(prefix.clone()) {
-            let (root, end) = (Arc::clone(&self.root), (JUNCTION.name.to_owned(), end_name(&prefix)));
-            let mut noop = ExpandedItem::new(self.noop, &root, place);
-            noop.set("name", Datum::new(end.1.as_str(), place));
-            self.added.push(Arc::new(noop));
-            for member in self.members(&prefix).into_iter().flat_map(|member| ends(member).map(|(end, _)| end)) {
-                self.push_edge(&root, [&member, &end], false, place);
+        self.add_end(&prefix, place, |this| this.members(&prefix));
+        Some(prefix)
+    }
+
+    /// Adds the `noop` of a module, unless it has one.
+    fn add_end(&mut self, prefix: &str, place: SourceLocation, members: impl FnOnce(&Self) -> Vec<&'p ExpandedItem>) {
+        if !self.finished.insert(prefix.to_owned()) {
+            return;
+        }
+        let root = Arc::clone(&self.root);
+        let end = end_of(prefix);
+        let mut noop = ExpandedItem::new(self.noop, &root, place);
+        noop.set("name", Datum::new(end.1.as_str(), place));
+        self.added.push(Arc::new(noop));
+        for (member, _) in members(self).into_iter().flat_map(ends) {
+            self.push_edge(&root, [&member, &end], false, place);
+        }
+    }
+
+    /// Orders the resources in `later` after all that a skipped module would have waited for.
+    fn order_through_skipped(&mut self, prefix: String, later: &[Id]) {
+        let mut visited = HashSet::from([prefix.clone()]);
+        let mut unvisited = vec![prefix];
+        while let Some(prefix) = unvisited.pop() {
+            for ModuleEdge { user, reference, .. } in self.pass.skipped_edges.iter().filter(|it| it.prefix == prefix) {
+                let text = reference.text().unwrap_or_default();
+                let from = match awaited_module(&text).map(|name| self.find_module(user, name)) {
+                    Some(NamedModule::Used(earlier)) => {
+                        self.add_end(&earlier, reference.place, |this| this.members(&earlier));
+                        [id_of(&end_of(&earlier)), id_of(&end_of(&earlier))]
+                    }
+                    Some(NamedModule::Skipped(earlier)) => {
+                        unvisited.extend(visited.insert(earlier.clone()).then_some(earlier));
+                        continue;
+                    }
+                    // The hosts that use the module report its mistakes.
+                    Some(NamedModule::Unknown) => continue,
+                    None => {
+                        let Some(id) = Id::parse(&text) else { continue };
+                        let kind = KindTable::canonical(id.kind.as_str());
+                        [Id::new(&kind, &format!("{}{}", user.prefix, id.name)), Id::new(&kind, &id.name)]
+                    }
+                };
+                self.skipped.push(SkippedModuleOrder { from, later: later.to_vec() });
             }
         }
-        Some(prefix)
+    }
+
+    /// Chains the modules of each ordered list. A module without resources on this host is left out.
+    fn order_lists(&mut self) -> Vec<OrderedList> {
+        let mut lists = IndexMap::<_, Vec<_>>::new();
+        for step in &self.pass.list_steps {
+            lists.entry((step.user.prefix.len(), Arc::as_ptr(&step.user))).or_default().push(step);
+        }
+        lists.sort_by(|one, _, other, _| one.0.cmp(&other.0));
+        lists.into_values().filter_map(|steps| self.order_list(&steps)).collect()
+    }
+
+    fn order_list(&mut self, steps: &[&ListStep]) -> Option<OrderedList> {
+        let user = &steps.first()?.user;
+        let place = user.ordered_at?;
+        let root = Arc::clone(&self.root);
+        let mut list_ends: Vec<EdgeEnd> = Vec::new();
+        for step in steps {
+            let items = self.pass.items[step.items.clone()].iter().map(|item| &**item);
+            let members: Vec<_> = items.filter(|item| item.is_local_resource()).collect();
+            if members.is_empty() {
+                continue;
+            }
+            let end = end_of(&step.prefix);
+            if let Some(previous) = list_ends.last() {
+                for later in members.iter().flat_map(|member| ends(member)).map(|(it, _)| it).chain([end.clone()]) {
+                    self.push_edge(&root, [previous, &later], false, place);
+                }
+            }
+            self.add_end(&step.prefix, place, |_| members);
+            list_ends.push(end);
+        }
+        // A module ends after the list in it, and so after the refreshes that waited for the list.
+        let last = list_ends.last()?;
+        let outer: Vec<_> = self.finished.iter().filter(|it| user.prefix.starts_with(*it)).map(|it| end_of(it)).collect();
+        for end in outer {
+            self.push_edge(&root, [last, &end], false, place);
+        }
+        Some(OrderedList { place, ends: list_ends.iter().map(id_of).collect() })
     }
 
     /// The waits that reach the end of a module through none of its resources.
@@ -178,16 +298,15 @@ impl<'p> ModuleOrder<'p> {
     fn add_edges(&mut self, edge: &'p ModuleEdge) {
         let ModuleEdge { prefix, user, reference, notifies } = edge;
         let (text, place) = (reference.text().unwrap_or_default(), reference.place);
-        let name = module_name(&text)
-            .or(Some(&text).filter(|text| !text.is_empty() && !text.contains('[')).map(|text| &**text));
+        let name = awaited_module(&text);
+        let members = self.members(prefix);
         // What the other end has too cannot come after itself.
         let (other, shared): (EdgeEnd, HashSet<_>) = match (name, Id::parse(&text)) {
             (Some(name), _) if !notifies => {
-                let Some(other) = self.module_end(user, name, reference) else { return };
-                (
-                    (JUNCTION.name.to_owned(), end_name(&other)),
-                    self.members(&other).into_iter().flat_map(objects).collect(),
-                )
+                let own_ends = members.iter().flat_map(|member| ends(member)).map(|(end, _)| end);
+                let waiters = || own_ends.chain([end_of(prefix)]).map(|end| id_of(&end)).collect();
+                let Some(other) = self.module_end(user, name, reference, waiters) else { return };
+                (end_of(&other), self.members(&other).into_iter().flat_map(objects).collect())
             }
             (None, Some(id)) => {
                 let kind = KindTable::canonical(id.kind.as_str()).into_owned();
@@ -207,9 +326,7 @@ impl<'p> ModuleOrder<'p> {
                     .push(GraphProblem::error(place, "use", wanted).hint("such as svc[nginx]".to_owned()));
             }
         };
-        for (member, _) in
-            self.members(prefix).into_iter().flat_map(ends).filter(|(_, object)| !shared.contains(object))
-        {
+        for (member, _) in members.into_iter().flat_map(ends).filter(|(_, object)| !shared.contains(object)) {
             self.push_edge(user, if *notifies { [&member, &other] } else { [&other, &member] }, *notifies, place);
         }
         self.waits.extend((!notifies).then_some(ModuleWait { edge, awaited: other, shared }));

@@ -5,18 +5,18 @@ mod passed_values;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mgmt_base::diagnostic::{GraphProblem, Printable, closest_word, suggest_word};
+use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, closest_word, suggest_word};
 use mgmt_host::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
-use super::output::{ItemSection, ModuleCaller, ModuleEdge, ModuleUse};
+use super::output::{ItemSection, ListStep, ModuleCaller, ModuleEdge, ModuleUse};
 use super::rounds::ItemRound;
 use super::shapes::{AssignedValue, Assignment};
 use super::trail::PassKind;
 use super::values::AssignmentSource;
 use crate::assemble::collect::makes_value;
 use crate::assemble::model::PruneSwitch;
-use crate::assemble::resources;
+use crate::assemble::{convert, resources};
 use crate::assemble::top_level::{TopLevelKeys, declares_name};
 use crate::assemble::unknown_keys::META_KEYS_SUPPORTED;
 use crate::document::{Document, YamlNode};
@@ -48,6 +48,7 @@ impl Expander<'_> {
             directory: path.parent().unwrap_or(path).to_owned(),
             meta: Vec::new(),
             for_modules: Vec::new(),
+            ordered_at: None,
         };
         self.visit_file(module, |this, module| this.expand_use(path, document, module, given, marks, inherited_meta));
     }
@@ -94,6 +95,7 @@ impl Expander<'_> {
             module.meta = self.file_meta(root, &file.scope, inherited_meta);
         }
         self.read_prune_switch(root, &module.prefix);
+        module.ordered_at = self.read_ordered(root);
         self.finish_head(&table, &module, &file);
         let module = Arc::new(module);
 
@@ -108,6 +110,29 @@ impl Expander<'_> {
         let is_own = |assignment: &&Assignment| !module.prefix.is_empty() || !self.is_argument(assignment);
         for assignment in module.for_modules.iter().filter(is_own).collect::<Vec<_>>() {
             self.check_module_is_named(&module.prefix, assignment);
+        }
+    }
+
+    /// The position of `ordered`, if it is true.
+    fn read_ordered(&mut self, root: YamlNode<'_>) -> Option<SourceLocation> {
+        let node = root.get("ordered")?;
+        self.walk.note((node.as_text(), node.place().line, node.place().column));
+        let problem = match convert::boolean(node) {
+            Ok(false) => return None,
+            Ok(true) if root.get("use").is_some() => return Some(node.place()),
+            Ok(true) => GraphProblem::warning(node.place(), "", "`ordered` has no effect, because this file has no `use`")
+                .hint("it orders modules; to order resources, write `after`".to_owned()),
+            Err(error) => error.into_problem("", "ordered"),
+        };
+        self.report(problem);
+        None
+    }
+
+    /// Adds the items from number `start` on to the file's list of modules, if that is ordered.
+    pub(super) fn add_list_step(&mut self, user: &Arc<ModuleUse>, prefix: String, start: usize) {
+        if user.ordered_at.is_some() {
+            let items = start..self.pass.items.len();
+            self.pass.list_steps.push(ListStep { user: Arc::clone(user), prefix, items });
         }
     }
 
@@ -216,22 +241,40 @@ impl Expander<'_> {
         Ok(given.map(|(pair, binding)| assign(pair.key, pair.location, binding)).collect())
     }
 
-    /// Notes the `after` and `notify` of the use with this prefix.
-    fn note_module_edges(
+    /// The edges in the `after` or `notify` of the use with this prefix.
+    fn module_edges(
         &mut self,
         item: YamlNode<'_>,
+        key: &'static str,
         prefix: &str,
         user: &Arc<ModuleUse>,
         scope: &Arc<ValueScope>,
-    ) -> Result<(), Unavailable> {
-        for key in ["after", "notify"] {
-            for reference in self.setting(item, key, scope)?.iter().flat_map(Datum::as_list) {
-                self.walk.note((key, reference.fingerprint(), reference.place.line, reference.place.column));
-                let (prefix, user, reference) = (prefix.to_owned(), Arc::clone(user), reference.clone());
-                self.pass.module_edges.push(ModuleEdge { prefix, user, reference, notifies: key == "notify" });
-            }
+    ) -> Result<Vec<ModuleEdge>, Unavailable> {
+        let mut edges = Vec::new();
+        for reference in self.setting(item, key, scope)?.iter().flat_map(Datum::as_list) {
+            self.walk.note((key, reference.fingerprint(), reference.place.line, reference.place.column));
+            edges.push(ModuleEdge {
+                prefix: prefix.to_owned(),
+                user: Arc::clone(user),
+                reference: reference.clone(),
+                notifies: key == "notify",
+            });
         }
-        Ok(())
+        Ok(edges)
+    }
+
+    /// Notes a use that is not for this host. Its values may be missing here, so nothing in it is an error.
+    fn skip_module(&mut self, item: YamlNode<'_>, user: &Arc<ModuleUse>, scope: &Arc<ValueScope>) {
+        let names = self.with_errors(ErrorHandling::Ignore, |this| this.module_names(item, scope));
+        self.walk.note(names.as_ref().ok().map(|(_, _, name)| name));
+        let Ok((_, _, name)) = names else {
+            self.pass.result.gaps.has_unnamed_modules = true;
+            return;
+        };
+        let prefix = format!("{}{name}/", user.prefix);
+        let edges = self.with_errors(ErrorHandling::Ignore, |this| this.module_edges(item, "after", &prefix, user, scope));
+        self.pass.skipped_edges.extend(edges.into_iter().flatten());
+        self.pass.result.gaps.unused_modules.push(prefix);
     }
 
     /// The top-level `meta` of a file, followed by the inherited one.
@@ -299,11 +342,7 @@ impl Expander<'_> {
     ) -> Result<(), Unavailable> {
         self.check_keys(item, &USE_KEYS)?;
         if !round.applies {
-            let names = self.with_errors(ErrorHandling::Ignore, |this| this.module_names(item, &round.scope));
-            self.walk.note(names.as_ref().ok().map(|(_, _, name)| name));
-            let gaps = &mut self.pass.result.gaps;
-            gaps.has_unnamed_modules |= names.is_err();
-            gaps.unused_modules.extend(names.ok().map(|(_, _, name)| format!("{}{name}/", user.prefix)));
+            self.skip_module(item, user, &round.scope);
             return Ok(());
         }
         self.count(USE_NODES, 0, item.place())?;
@@ -347,11 +386,16 @@ impl Expander<'_> {
                 "convert it with `mgmt import`",
             ));
         }
-        self.note_module_edges(item, &prefix, user, &round.scope)?;
+        for key in ["after", "notify"] {
+            let edges = self.module_edges(item, key, &prefix, user, &round.scope)?;
+            self.pass.module_edges.extend(edges);
+        }
         let given = [self.passed_values(item, &round.scope, &document)?, given].concat();
         self.pass.open_modules.push(path.clone());
         self.pass.callers.push(ModuleCaller::new(item, &name, &round.scope, &given));
-        self.expand_file(&path, &document, prefix, given, round.scope.marks, &user.meta);
+        let start = self.pass.items.len();
+        self.expand_file(&path, &document, prefix.clone(), given, round.scope.marks, &user.meta);
+        self.add_list_step(user, prefix, start);
         self.pass.callers.pop();
         self.pass.open_modules.pop();
         Ok(())

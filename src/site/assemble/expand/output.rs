@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -40,6 +41,18 @@ pub(super) struct ModuleUse {
     pub(super) meta: Vec<DataEntry>,
     /// What layers and `--set` assign to the modules that it uses, as in `app/port`.
     pub(super) for_modules: Vec<Assignment>,
+    /// The position of `ordered: true`, if its file has that.
+    pub(super) ordered_at: Option<SourceLocation>,
+}
+
+/// One module of a `use` list with `ordered: true`.
+pub(super) struct ListStep {
+    /// The file with the list.
+    pub(super) user: Arc<ModuleUse>,
+    /// That of the module. A `use` that waits for a value has one that no module has.
+    pub(super) prefix: String,
+    /// The numbers of the module's items.
+    pub(super) items: Range<usize>,
 }
 
 /// The `use` of a module that is being expanded.

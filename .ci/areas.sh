@@ -24,10 +24,11 @@ declare -A AREA_PATHS=(
 declare -A AREA_TESTS=(
   [build]='installation'
   [cli]='page tutorial'
-  [agent]='agent_growth busy_host event_floods failing_commands origins page plans_of_examples reboots safeguards yield_to'
+  [agent]='agent_growth busy_host event_floods failing_commands origins page plans_of_examples playbook_order reboots
+    safeguards yield_to'
   [kinds]='accounts debian_releases directory_accounts file_power_cuts full_disks git_clones in_effect killed_writes origins
     other_programs script_kinds services services_together sshd unmounted_disks waits whole_server'
-  [site]='plans_of_examples site_tools sites'
+  [site]='plans_of_examples playbook_order site_tools sites'
   [mesh]='batch_runs bootstrap endurance fleet hostile_peers leaving linearizability log_power_cuts master_disks masters
     mesh_addresses mesh_forming partitions quorum_loss reboots semaphores'
   [etcd]='etcd patroni'
@@ -36,7 +37,7 @@ declare -A AREA_TESTS=(
   [packages]='needrestart package_stories packages'
   [pruning]='pruning tutorial'
   [puppet]='puppet'
-  [ansible]='ansible'
+  [ansible]='ansible playbook_order'
   [manual]='tutorial'
 )
 

@@ -221,6 +221,7 @@ pub trait Drift: Display + Debug + Send + 'static {
     fn sensitive_text(&self) -> String {
         match (&self.planned_effects()[..], self.removals().map_or(0, |removals| removals.items.len())) {
             ([(_, PlannedEffect::Absent)], _) => "exists, wanted absent (sensitive)".to_owned(),
+            (_, 0) if self.is_object_missing() => "missing (sensitive)".to_owned(),
             (_, 0) => "differs (sensitive)".to_owned(),
             (_, count) => format!("differs (sensitive); {count} will be deleted"),
         }
@@ -229,6 +230,16 @@ pub trait Drift: Display + Debug + Send + 'static {
     /// The contents before and after the repair, for a diff. `None` if there is nothing to show.
     fn content_change(&self) -> Option<ContentChange> {
         self.inner()?.content_change()
+    }
+
+    /// For a plan: the mode and owner of the file that the repair creates, such as `mode 0644, owner root:root`.
+    fn created_as(&self) -> Option<String> {
+        self.inner()?.created_as()
+    }
+
+    /// For a plan: the files that the repair writes, if the resource has several, such as a tree or a job's units.
+    fn written_files(&self) -> Vec<WrittenFile> {
+        self.inner().map(Drift::written_files).unwrap_or_default()
     }
 
     /// Whether the contents are a list of authorized SSH keys. A plan lists the keys even if it hides the contents.
@@ -368,6 +379,18 @@ pub struct ContentChange {
     pub after: Option<Vec<u8>>,
     /// Only some users may read the file, so its contents must not be shown.
     pub hidden: bool,
+}
+
+/// One of several files that a repair writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WrittenFile {
+    pub path: PathBuf,
+    /// `None` if the contents are too large to show, or cannot be read.
+    pub change: Option<ContentChange>,
+    /// See [`Drift::created_as`].
+    pub created_as: Option<String>,
+    /// Whether the repair creates a directory above it that not all users may enter.
+    pub is_in_private_directory: bool,
 }
 
 /// Why the engine checks or repairs a vertex. Printed with every change.

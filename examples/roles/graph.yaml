@@ -4,6 +4,8 @@ values:
   databases:
     shop: correct horse
 
+# Run the modules one after the other, like the roles of a playbook, and reload services last.
+ordered: true
 use:
 - module: chrony
 - module: known-hosts

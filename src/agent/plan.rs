@@ -3,8 +3,10 @@
 //! Nothing is written. Every result except `unknown` is what an apply would do.
 
 mod certain;
+mod changed_values;
 mod earlier;
 pub mod entries;
+pub mod files;
 mod hidden;
 mod late_refreshes;
 mod order;
@@ -16,14 +18,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::reason::Deferral;
-use mgmt_engine::resource::{Cause, CheckContext, Purpose};
+use mgmt_engine::resource::{Cause, CheckContext, Fault, Purpose};
 use mgmt_engine::schedule::PausedVertices;
 use mgmt_engine::{Graph, Id};
+use mgmt_host::Machine;
+use mgmt_host::system::packages::Conffiles;
+use mgmt_site::assemble::UsedValues;
 
 use certain::{dependencies, predict_all};
+use files::PlannedFile;
 use predict::predict;
 
-pub use earlier::EarlierRuns;
+pub use earlier::{EarlierRuns, agent_fingerprint, takes_agents_answer};
 pub use predict::{PlanAnswer, PlannedResult};
 pub use provisional::{Condition, Provisional};
 
@@ -36,6 +42,8 @@ pub struct PlanInput {
     /// The resources that wait for a value, a file or a secret.
     pub waiting: BTreeMap<Id, Deferral>,
     pub paused: PausedVertices,
+    /// What the resources with secrets are made from.
+    pub values: BTreeMap<Id, UsedValues>,
 }
 
 /// What would happen to the vertices of a graph, by number.
@@ -112,14 +120,35 @@ pub async fn plan_graph(graph: &Graph, input: &PlanInput) -> Plan {
     late_refreshes::add(graph, &mut certain, &mut provisional, input.guards).await;
     let mut results = certain.results;
     let numbered = provisional.iter_mut().map(|(number, it)| (*number, &mut it.result));
+    let mut all_files = Vec::new();
     for (number, result) in results.iter_mut().enumerate().chain(numbered) {
-        if let PlannedResult::WouldChange { drift, .. } = result
-            && input.paused.contains(&graph.vertices()[number].id)
-        {
+        let PlannedResult::WouldChange { drift, files, .. } = result else { continue };
+        let id = &graph.vertices()[number].id;
+        if input.paused.contains(id) {
             drift.push_str(" (not while it is paused)");
         }
+        if let Some(used) = input.values.get(id) {
+            files.iter_mut().for_each(|file| file.explain_by(used));
+        }
+        all_files.extend(files);
     }
+    let conffile_problem = note_conffiles(all_files).await.err();
+    conffile_problem.inspect(|fault| tracing::warn!("cannot tell which files are conffiles: {fault}"));
     Plan { warnings: input.earlier.warnings(graph, &results), results, provisional }
+}
+
+/// Notes the files that are still as their packages shipped them.
+async fn note_conffiles(mut files: Vec<&mut PlannedFile>) -> Result<(), Fault> {
+    files.retain(|file| file.rewritten().is_some());
+    if files.is_empty() {
+        return Ok(());
+    }
+    let conffiles = Conffiles::read(&Machine::of_process())?;
+    for file in files {
+        let Some((path, contents)) = file.rewritten() else { continue };
+        file.conffile_of = conffiles.package_if_unmodified(path, contents).await?.map(str::to_owned);
+    }
+    Ok(())
 }
 
 /// Predicts the result for one vertex on the host as it is now. No guard runs.

@@ -105,7 +105,11 @@ impl HostDir {
         let _no_apply = LockedHostDir::lock(former.join("apply"), &self.hostname, Some("apply"))?;
         let present = self.prefix.join(&self.hostname);
         std::fs::rename(&former, &present).map_err(|error| cannot_create(&present, &error))?;
-        tracing::info!("this machine was renamed, so its state moved from {} to {}", former.display(), present.display());
+        tracing::info!(
+            "this machine was renamed, so its state moved from {} to {}",
+            former.display(),
+            present.display()
+        );
         Ok(())
     }
 }

@@ -14,6 +14,8 @@ use crate::console::{PlanRow, StatusLine, Tone};
 const DETAILED_GROUPS_MAX: usize = 10;
 /// The different diffs of one resource in one group. A template may render differently on every host.
 const DIFF_VARIANTS_MAX: usize = 5;
+/// The files of one resource, such as a tree, whose diffs are shown.
+const MEMBER_DIFFS_MAX: usize = 50;
 const GROUP_INDENT: &str = "  ";
 
 /// How much of a long plan is printed.
@@ -37,6 +39,14 @@ impl Extent {
     }
 }
 
+/// What a graph calls a kind of export, a map or a key of the mesh.
+pub(crate) fn shared_name(key: &str) -> &str {
+    match key {
+        "_/peers/" => "the list of hosts",
+        _ => key.strip_prefix("m/").or_else(|| key.strip_prefix("k/")).unwrap_or(key).trim_end_matches('/'),
+    }
+}
+
 /// The plan of one host.
 pub fn entry_rows(entries: &[PlanEntry], extent: Extent) -> Vec<PlanRow> {
     let rows = |entry: &PlanEntry| [Some(entry_row(entry, "")), entry.diff.as_ref().map(|it| diff_row(it, "", extent))];
@@ -52,12 +62,23 @@ fn entry_row(entry: &PlanEntry, indent: &str) -> PlanRow {
         PlanMark::ReportedOnly => (Tone::Warning, '!'),
         PlanMark::Unknown => (Tone::Active, '?'),
     };
-    let mark = format!("{sign} {}", entry.resource);
+    let mark = match entry.resource.strip_prefix("export[").and_then(|rest| rest.strip_suffix(']')) {
+        Some(key) => format!("{sign} shared data '{}'", shared_name(key)),
+        None => format!("{sign} {}", entry.resource),
+    };
     PlanRow::Entry(StatusLine { tone, prefix: indent.to_owned(), mark, text: format!(": {}", entry.text) })
 }
 
 fn diff_row(diff: &str, indent: &'static str, extent: Extent) -> PlanRow {
-    PlanRow::Diff { indent, text: shorten_diff(diff, extent.limit(DIFF_LINES_MAX)) }
+    // The diff of each member starts with its path.
+    let lines: Vec<_> = diff.lines().collect();
+    let mut files = lines.chunk_by(|_, next| !next.starts_with('/'));
+    let shorten = |lines: &[&str]| shorten_diff(&lines.join("\n"), extent.limit(DIFF_LINES_MAX));
+    let mut texts: Vec<_> = files.by_ref().take(extent.limit(MEMBER_DIFFS_MAX)).map(shorten).collect();
+    if let more @ 1.. = files.count() {
+        texts.push(format!("(… {}; --full-diff shows them)", counted(more as u64, "more file")));
+    }
+    PlanRow::Diff { indent, text: texts.join("\n") }
 }
 
 /// A host's plan, from any release of mgmt.

@@ -50,7 +50,9 @@ pub use crate::exports::{CollectedResource, ExportedResource, GraphExchange, Ski
 pub use crate::known_exports::{GoneExporters, KnownExports};
 
 pub use claims::real_paths_of;
-pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue, SiteProbe};
+pub use expand::{
+    EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue, SiteProbe, UsedValue, UsedValues,
+};
 pub use kinds::folder::{check_kind_name, shipped_kinds, site_kinds};
 pub use kinds::manifest::read_manifest;
 pub use model::PruneSwitch;

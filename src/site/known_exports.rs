@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use mgmt_consensus::ClusterId;
 use mgmt_store::client::view::ViewedExport;
-use mgmt_store::{ExportView, Key, Revision, ValueBytes};
+use mgmt_store::{ExportView, Key, Revision, Space, ValueBytes};
 use serde::{Deserialize, Serialize};
 
 /// The known exports of all hosts. Empty on a host that has never been in a mesh.
@@ -40,6 +40,20 @@ impl KnownExports {
     pub fn of_entries<'k>(kinds: BTreeSet<String>, entries: impl Iterator<Item = (&'k str, Vec<u8>)>) -> Self {
         let entries = entries.filter_map(|(key, value)| Some((Key::parse(key).ok()?, value.into())));
         Self { view: ExportView::from_entries(Revision::ZERO, kinds, entries), ..Self::default() }
+    }
+
+    /// The same exports after these keys were set or, without a value, deleted. What is no key is left out.
+    #[must_use]
+    pub fn with_changes(&self, changes: &BTreeMap<String, Option<String>>) -> Self {
+        let kept = self.view.entries().filter(|(key, _)| !changes.contains_key(key.as_str()));
+        let kept = kept.map(|(key, value)| (key.clone(), value.clone()));
+        let set = changes.iter().filter_map(|(key, value)| {
+            Some((Key::parse(key).ok().filter(|key| key.space() != Space::Mesh)?, value.clone()?.into_bytes().into()))
+        });
+        Self {
+            view: ExportView::from_entries(Revision::ZERO, self.view.kinds().clone(), kept.chain(set)),
+            ..self.clone()
+        }
     }
 
     /// Whether all exports of this kind are known.

@@ -68,6 +68,7 @@ mod partitions;
 mod patroni;
 mod permissions;
 mod plans_of_examples;
+mod playbook_order;
 mod profiles;
 mod pruning;
 mod puppet;

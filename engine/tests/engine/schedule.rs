@@ -153,7 +153,9 @@ impl ScriptRun {
         }
         graph.finish(&[]).expect("scripts have no cycles");
         let named = |start: &str| {
-            BTreeSet::from_iter((0..graph.vertices().len()).filter(|it| graph.vertices()[*it].id.name.starts_with(start)))
+            BTreeSet::from_iter(
+                (0..graph.vertices().len()).filter(|it| graph.vertices()[*it].id.name.starts_with(start)),
+            )
         };
         let checkpoints = named("end");
         let handlers = named("handler").into_iter().filter_map(|it| Some((it, *checkpoints.last()?))).collect();

@@ -119,6 +119,10 @@ impl mgmt_engine::resource::Drift for Drift {
         RepairTarget::Fixed
     }
 
+    fn written_files(&self) -> Vec<mgmt_engine::resource::WrittenFile> {
+        self.timer.iter().chain(&self.service).filter_map(file::FileDrift::as_written_file).collect()
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         self.timer.iter().chain(&self.service).flat_map(file::FileDrift::planned_effects).collect()
     }

@@ -503,6 +503,8 @@ impl Pkg {
                 );
                 return Ok(CheckResult::Unknown(why));
             }
+            // Another package may add its repository.
+            Err(error) if error.depends_on_sources => return Err(Fault::missing(error.fault.to_string())),
             Err(error) => return Err(error.fault),
         }
         Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }))

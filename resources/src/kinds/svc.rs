@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Fault, Forecast, Purpose, Resource, ResourceTraits,
-    ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Fault, Forecast, Purpose, Resource,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
@@ -363,7 +363,8 @@ impl Svc {
             planned.effect_on(path).is_some_and(|(changed, ..)| changed == path) || planned.effect_below(path).is_some()
         };
         let environment: Vec<_> = self.files.settings().environment_files().collect();
-        let needs_restart = self.files.unit_paths.iter().chain(&self.files.drop_ins).chain(&environment).any(is_written);
+        let needs_restart =
+            self.files.unit_paths.iter().chain(&self.files.drop_ins).chain(&environment).any(is_written);
         let is_reloaded = !needs_restart && !unit.needs_reload && self.reload_suffices(&unit).await?;
         Ok(Some(if is_reloaded { "would be reloaded" } else { "would be restarted" }.to_owned()))
     }

@@ -13,7 +13,7 @@ use mgmt_site::host_choice::{HostLabels, HostSelector};
 
 use super::files::blobs::BlobPart;
 use super::records::{HostPermit, HostReport, LoginState, LoginTerms, Rollout, Unverified};
-use super::signed::command::{OperatorAction, OperatorCommand};
+use super::signed::command::{OperatorAction, OperatorCommand, SharedChanges};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
 use super::signed::text::Signed;
@@ -205,6 +205,8 @@ pub enum OperatorRequest {
     Details { host: String },
     /// → the keys and values that a member reads which collects these kinds. A kind with a slash is a prefix of keys.
     Shared(BTreeSet<String>),
+    /// → those of the [fingerprints](crate::plan::agent_fingerprint) whose resources run unchanged, and are OK.
+    Healthy(BTreeSet<ContentHash>),
     /// From the session of the command that deploys this version, which believes to be on `host` → [`VerificationPhase`]
     Login {
         host: String,
@@ -314,6 +316,9 @@ pub struct PlanAdditions {
     pub released_count: usize,
     /// What the host would begin to read from the mesh.
     pub collects: BTreeSet<String>,
+    /// What it would announce or write to the mesh differently.
+    #[serde(skip_serializing_if = "SharedChanges::is_empty")]
+    pub shared: SharedChanges,
 }
 
 /// The plan of one host.

@@ -151,7 +151,7 @@ impl Resource for KvResource {
         let node = match self.store.mesh_handle.current_member() {
             Ok(Some(node)) => node,
             _ if is_plan => {
-                let why = "the mesh's store is not available here. `kv` needs a running agent: `mgmt apply` would fail";
+                let why = "only a running agent can read the mesh's store; without an agent, `kv` fails";
                 return Ok(CheckResult::Unknown(why.to_owned()));
             }
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),

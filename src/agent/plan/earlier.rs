@@ -6,13 +6,30 @@ use std::path::Path;
 use mgmt_base::failure::Failure;
 use mgmt_engine::failed_repairs::FailedRepairs;
 use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::resource::CheckEffect;
 use mgmt_engine::runner::Engine;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_mesh::messages::printable;
+use mgmt_resources::traits::Subject;
 
 use super::predict::PlannedResult;
+use crate::content_hash::ContentHash;
+use crate::kinds::{is_command, subject_of};
 use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use crate::service::unfinished::{UnfinishedFile, edited_failures};
+
+/// Whether a running agent knows better than a check that this resource is OK, as long as it is unchanged. The agent
+/// does not run a command again, keeps testing a condition, and alone can read the mesh's store.
+pub fn takes_agents_answer(graph: &Graph, vertex: &Vertex) -> bool {
+    is_command(graph, &vertex.id)
+        || vertex.resource.traits().check_effect == CheckEffect::Observes
+        || subject_of(&vertex.id) == Subject::MeshKey
+}
+
+/// Equal in the agent and in another process if the resource is unchanged.
+pub fn agent_fingerprint(vertex: &Vertex) -> ContentHash {
+    ContentHash::of(format!("{:?}", (&vertex.id, vertex.declaration, &vertex.meta, vertex.gates.declared().count())))
+}
 
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
@@ -21,7 +38,7 @@ pub struct EarlierRuns {
     pub failures: FailedRepairs,
     /// The vertices that a running engine has in the same form. `None` without such an engine.
     pub kept: Option<BTreeSet<Id>>,
-    /// Those of them that it runs again only if they are refreshed.
+    /// The unchanged vertices that count as OK unless they are refreshed: see [`takes_agents_answer`].
     pub settled: BTreeSet<Id>,
     /// Whether the changes would be those of a trial.
     pub has_restore_point: bool,

@@ -1,18 +1,19 @@
 //! The wording of a plan: one entry for each resource that is not simply OK. Every command that shows a plan prints
 //! these entries, also when another host has made the plan.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use mgmt_base::diff::format_diff;
-use mgmt_base::plural::some_of;
+use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_resources::remnants::is_removal;
+use mgmt_resources::traits::Subject;
 use serde::{Deserialize, Serialize};
 
-use super::hidden::{HiddenBecause, summarize};
+use super::files::{Disclosure, PlannedFile, diffs_text};
 use super::{Condition, Plan, PlanAnswer, PlannedResult, Provisional};
+use crate::kinds::subject_of;
 
 /// The kind of news in an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,16 +46,6 @@ pub struct PlanEntry {
     pub unsent_lines: usize,
 }
 
-/// What the reader of a plan may see of the contents of a resource.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Disclosure {
-    /// The diff, unless the resource is sensitive or its file is not world-readable.
-    Diff,
-    /// Only the number of lines, and SSH keys.
-    Summary,
-    Nothing,
-}
-
 impl PlanEntry {
     fn new(resource: String, mark: PlanMark, text: String) -> Self {
         Self { resource, mark, text, diff: None, unsent_lines: 0 }
@@ -83,13 +74,20 @@ impl PlanEntry {
         Self::new(resource, PlanMark::Failure, format!("needs confirmation: {reason}"))
     }
 
-    fn of_result(vertex: &Vertex, result: &PlannedResult, disclosure: Disclosure) -> Option<Self> {
+    fn of_result(
+        vertex: &Vertex,
+        result: &PlannedResult,
+        disclosure: impl Fn(&PlannedFile) -> Disclosure,
+    ) -> Option<Self> {
         let resource = vertex.id.to_string();
         let is_removal = is_removal(&vertex.resource);
         Some(match (result, result.answer()) {
             (PlannedResult::Ok, _) => return None,
-            (PlannedResult::WouldChange { drift, noop, .. }, _) => {
-                let mut entry = Self { diff: diff_of(result, disclosure), ..Self::change(resource, drift, is_removal) };
+            (PlannedResult::WouldChange { drift, noop, files, .. }, _) => {
+                let mut entry =
+                    Self { diff: diffs_text(files, disclosure), ..Self::change(resource, drift, is_removal) };
+                let own_remarks = files.iter().filter(|file| file.member.is_none()).flat_map(PlannedFile::remarks);
+                entry.text.extend(own_remarks.map(|remark| format!(" ({remark})")));
                 entry.text.push_str(if *noop { " (reported only, because of meta.noop)" } else { "" });
                 entry
             }
@@ -116,49 +114,39 @@ impl PlanEntry {
     }
 }
 
-fn diff_of(result: &PlannedResult, disclosure: Disclosure) -> Option<String> {
-    let PlannedResult::WouldChange { change, summary, .. } = result else { return None };
-    match (disclosure, summary) {
-        (Disclosure::Nothing, _) => None,
-        (_, Some(summary)) => Some(summary.lines().map(escaped).collect::<Vec<_>>().join("\n")),
-        (Disclosure::Diff, None) => change.as_ref().filter(|it| !it.hidden).map(|it| format_diff(it, usize::MAX)),
-        (Disclosure::Summary, None) => {
-            summarize(change.as_ref().filter(|it| !it.hidden)?, HiddenBecause::Remote, false)
-        }
-    }
-}
-
-fn escaped(line: &str) -> String {
-    mgmt_base::diagnostic::Escaped(line).to_string()
-}
-
 impl Plan {
-    /// The entries in the order of the graph. Resources that are OK unless the same resource changes them share one
-    /// entry, at the end.
-    pub fn entries(&self, graph: &Graph, disclosure: impl Fn(&Id) -> Disclosure) -> Vec<PlanEntry> {
+    /// The entries in the order of the graph. Resources that are OK unless an earlier one changes them share one entry,
+    /// at the end.
+    pub fn entries(&self, graph: &Graph, disclosure: impl Fn(&Id, &PlannedFile) -> Disclosure) -> Vec<PlanEntry> {
         let mut entries = Vec::new();
-        let mut ok_so_far = BTreeMap::<_, Vec<_>>::new();
+        let mut ok_so_far = Vec::new();
+        let mut sources = BTreeSet::new();
         for number in graph.order() {
             let vertex = &graph.vertices()[number];
-            let entry = |result: &PlannedResult| match result {
-                PlannedResult::Ok => None,
-                result => PlanEntry::of_result(vertex, result, disclosure(&vertex.id)),
-            };
-            match self.provisional.get(&number) {
-                None => entries.extend(entry(&self.results[number])),
-                Some(Provisional { result: PlannedResult::Ok, condition: Condition::Unless(source) }) => {
-                    ok_so_far.entry(source).or_default().push(&vertex.id);
+            let entry = |result| PlanEntry::of_result(vertex, result, |file| disclosure(&vertex.id, file));
+            let is_junction = subject_of(&vertex.id) == Subject::Junction;
+            match (self.provisional.get(&number), &self.results[number]) {
+                // It only passes the order on.
+                (None, PlannedResult::Unknown { .. }) if is_junction => {}
+                (None, result) => entries.extend(entry(result)),
+                (Some(Provisional { result: PlannedResult::Ok, condition: Condition::Unless(source) }), _) => {
+                    ok_so_far.push(&vertex.id);
+                    sources.insert(source);
                 }
-                Some(Provisional { result, condition }) => entries.extend(entry(result).map(|it| it.under(condition))),
+                (Some(Provisional { result, condition }), _) => {
+                    entries.extend(entry(result).map(|it| it.under(condition)))
+                }
             }
         }
-        entries.extend(ok_so_far.into_iter().map(|(source, ids)| {
-            PlanEntry::new(
-                some_of(ids),
-                PlanMark::Unknown,
-                format!("currently ok ({source} runs first, and may change this result)"),
-            )
-        }));
+        if ok_so_far.iter().any(|id| subject_of(id) != Subject::Junction) {
+            let verb = if sources.len() == 1 { "runs" } else { "run" };
+            let text = format!("currently ok ({} {verb} first, and may change this result)", some_of(sources));
+            let resources = match ok_so_far[..] {
+                [only] => only.to_string(),
+                _ => counted(ok_so_far.len() as u64, "resource"),
+            };
+            entries.push(PlanEntry::new(resources, PlanMark::Unknown, text));
+        }
         entries
     }
 }

@@ -23,10 +23,10 @@ pub(super) enum HiddenBecause {
 
 impl HiddenBecause {
     pub(super) fn of(vertex: &Vertex, change: &ContentChange) -> Option<Self> {
-        if is_removal(&vertex.resource) {
-            Some(Self::Pruned)
-        } else if vertex.meta.sensitive {
+        if vertex.meta.sensitive {
             Some(Self::Sensitive)
+        } else if is_removal(&vertex.resource) {
+            Some(Self::Pruned)
         } else {
             change.hidden.then_some(Self::Private)
         }
@@ -42,14 +42,29 @@ impl HiddenBecause {
     }
 }
 
+/// The lines that a change removes and adds. Binary contents have none.
+#[derive(Default)]
+pub(super) struct ChangedLines<'t> {
+    pub(super) removed: Vec<&'t [u8]>,
+    pub(super) added: Vec<&'t [u8]>,
+}
+
+impl<'t> ChangedLines<'t> {
+    pub(super) fn between(before: &'t [u8], after: &'t [u8]) -> Self {
+        if before.contains(&0) || after.contains(&0) {
+            return Self::default();
+        }
+        let (before, after) = without_common_lines(before, after);
+        Self { removed: lines_missing_from(before, after), added: lines_missing_from(after, before) }
+    }
+}
+
 /// The lines that take the place of the diff. `None` if the plan already says all that there is to say.
 pub(super) fn summarize(change: &ContentChange, reason: HiddenBecause, lists_keys: bool) -> Option<String> {
-    let before = change.before.as_deref().unwrap_or_default();
-    let after = change.after.as_deref().unwrap_or_default();
-    let is_text = !before.contains(&0) && !after.contains(&0);
-    let (before, after) = without_common_lines(before, after);
-    let removed = if is_text { lines_missing_from(before, after) } else { Vec::new() };
-    let added = if is_text { lines_missing_from(after, before) } else { Vec::new() };
+    let ChangedLines { removed, added } = ChangedLines::between(
+        change.before.as_deref().unwrap_or_default(),
+        change.after.as_deref().unwrap_or_default(),
+    );
     let keys = if lists_keys { key_lines(&removed, &added) } else { Vec::new() };
     if !keys.is_empty() && removed.iter().chain(&added).all(|line| fingerprint_and_comment(line).is_some()) {
         return Some(keys.join("\n"));

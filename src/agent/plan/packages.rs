@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use mgmt_engine::Graph;
 use mgmt_engine::graph::later_packages::LaterPackages;
-use mgmt_engine::resource::{
-    Cause, CheckContext, CheckEffect, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose,
-};
+use mgmt_engine::resource::{Cause, CheckContext, CheckEffect, Forecast, PlannedEffect, PlannedPackage, Purpose};
 
+use crate::plan::files::PlannedFile;
 use crate::plan::predict::{PlannedResult, Prediction, predict};
 
 /// The packages of a plan.
@@ -165,6 +164,25 @@ impl PlannedPackages {
         self.before[number] = self.installed.get(&number).cloned().or_else(earlier);
     }
 
+    /// A package that the lists lack may come from a repository that another package installs, such as `epel-release`.
+    fn judge_unavailable(
+        &mut self,
+        graph: &Graph,
+        number: usize,
+        incoming: &[(usize, bool)],
+        result: PlannedResult,
+    ) -> PlannedResult {
+        let (PlannedResult::WouldFail { fault }, Some(provider)) = (&result, self.planned_for(number, incoming)) else {
+            return result;
+        };
+        let id = graph.vertices()[number].id.to_string();
+        self.awaiting[number] = true;
+        self.before[number] = Some(id.clone());
+        self.installed.insert(number, id);
+        let reason = format!("{provider} may still install its repository; otherwise it would fail: {fault}");
+        PlannedResult::Unknown { reason }
+    }
+
     /// The result of a vertex and its effects, with regard to packages that would be installed.
     pub(super) fn judge(
         &mut self,
@@ -180,6 +198,7 @@ impl PlannedPackages {
         self.awaiting[number] = vertex.resource.traits().check_effect == CheckEffect::Observes;
         if vertex.resource.traits().installs_package {
             // What a package changes is described by `before`.
+            let result = if lacks_something { self.judge_unavailable(graph, number, incoming, result) } else { result };
             return (result, Vec::new());
         }
         let expected = self.planned_for(number, incoming).filter(|package| lacks_something || package.is_predecessor);
@@ -198,11 +217,11 @@ impl PlannedPackages {
                 self.awaiting[number] = true;
                 return (PlannedResult::Unknown { reason: format!("{package} would be installed first") }, effects);
             }
-            PlannedResult::WouldChange { drift, change, summary, noop, warnings, is_restorable, notifies }
-                if lacks_something || creates(change.as_ref(), &effects) =>
+            PlannedResult::WouldChange { drift, files, noop, warnings, is_restorable, notifies }
+                if lacks_something || creates(&files, &effects) =>
             {
                 let drift = format!("{drift}, unless {provider} provides it");
-                PlannedResult::WouldChange { drift, change, summary, noop, warnings, is_restorable, notifies }
+                PlannedResult::WouldChange { drift, files, noop, warnings, is_restorable, notifies }
             }
             result => result,
         };
@@ -216,8 +235,8 @@ fn may_change_anything(effects: &[(PathBuf, PlannedEffect)]) -> bool {
 }
 
 /// Whether a repair creates something that does not exist now.
-fn creates(change: Option<&ContentChange>, effects: &[(PathBuf, PlannedEffect)]) -> bool {
-    change.is_some_and(|change| change.before.is_none())
+fn creates(files: &[PlannedFile], effects: &[(PathBuf, PlannedEffect)]) -> bool {
+    files.iter().any(|file| file.member.is_none() && file.is_new())
         || effects.iter().any(|(_, effect)| *effect == PlannedEffect::Directory)
 }
 

@@ -6,12 +6,12 @@ use mgmt_engine::Graph;
 use mgmt_engine::dyn_resource::PendingRepair;
 use mgmt_engine::gate::{CheckUse, GatedResource};
 use mgmt_engine::reason::{Deferral, Reason};
-use mgmt_engine::redaction::{blank_in_message, blank_secrets};
+use mgmt_engine::redaction::blank_in_message;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, Forecast, PackageOverlap, PlannedEffect};
 use mgmt_host::safety::undo::NO_UNDO;
 
-use super::hidden::{HiddenBecause, summarize};
+use super::files::PlannedFile;
 
 /// The prediction for one vertex.
 #[derive(Debug, Clone, PartialEq)]
@@ -22,10 +22,8 @@ pub enum PlannedResult {
     WouldChange {
         /// The difference to the desired state.
         drift: String,
-        /// Contents before and after, if there are any to show.
-        change: Option<ContentChange>,
-        /// What is lost and gained, if the contents must not be shown.
-        summary: Option<String>,
+        /// What it writes, as far as there is anything to show.
+        files: Vec<PlannedFile>,
         /// Whether `meta.noop` prevents the change.
         noop: bool,
         /// The check's warnings about the change.
@@ -72,15 +70,7 @@ impl PlanAnswer {
 impl PlannedResult {
     /// A change without contents.
     pub(super) const fn change(drift: String, noop: bool) -> Self {
-        Self::WouldChange {
-            drift,
-            change: None,
-            summary: None,
-            noop,
-            warnings: Vec::new(),
-            is_restorable: false,
-            notifies: true,
-        }
+        Self::WouldChange { drift, files: Vec::new(), noop, warnings: Vec::new(), is_restorable: false, notifies: true }
     }
 
     pub const fn answer(&self) -> PlanAnswer {
@@ -96,6 +86,12 @@ impl PlannedResult {
                 _ => PlanAnswer::Unknown,
             },
         }
+    }
+
+    /// The change of the resource's own contents, without secrets.
+    pub fn content_change(&self) -> Option<ContentChange> {
+        let Self::WouldChange { files, .. } = self else { return None };
+        files.iter().find(|file| file.member.is_none())?.public_change()
     }
 
     /// The difference, the fault, or why it is unknown.
@@ -139,15 +135,6 @@ impl Prediction {
     pub(super) fn new(result: PlannedResult) -> Self {
         Self { result, effects: Vec::new(), lacks_something: false, missing_directory: None, forecast: None }
     }
-}
-
-/// Another resource may have put a secret into the same file.
-fn without_secrets(change: ContentChange) -> ContentChange {
-    let blank = |bytes: Vec<u8>| match String::from_utf8(bytes) {
-        Ok(text) => blank_secrets(&text).into_owned().into_bytes(),
-        Err(binary) => binary.into_bytes(),
-    };
-    ContentChange { before: change.before.map(blank), after: change.after.map(blank), ..change }
 }
 
 /// An operator accepts what an upgrade holds after reading the plan, so the plan shows the change, with a remark.
@@ -195,11 +182,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             Prediction::new(PlannedResult::Deferred(deferral.redacted(is_sensitive, vertex.meta.hides_faults())))
         }
         Ok(CheckResult::Drifted(drift)) => {
-            let change = drift.content_change();
-            let summary = change
-                .as_ref()
-                .and_then(|change| summarize(change, HiddenBecause::of(vertex, change)?, drift.lists_ssh_keys()));
-            let change = change.filter(|_| !vertex.meta.sensitive).map(without_secrets);
+            let files = PlannedFile::all_of(vertex, &*drift);
             let effects = if noop { Vec::new() } else { drift.planned_effects() };
             let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
             let text = match drift.undo_refusal() {
@@ -211,15 +194,8 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
                 if is_sensitive { Vec::new() } else { drift.warnings().iter().map(|it| blank(it)).collect() };
             let is_restorable = drift.is_restorable();
             let notifies = !drift.is_only_noted();
-            let result = PlannedResult::WouldChange {
-                drift: text + remark,
-                change,
-                summary,
-                noop,
-                warnings,
-                is_restorable,
-                notifies,
-            };
+            let result =
+                PlannedResult::WouldChange { drift: text + remark, files, noop, warnings, is_restorable, notifies };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }
         Err(fault) if fault.forecast().is_some() => {

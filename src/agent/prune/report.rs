@@ -1,10 +1,12 @@
 //! What plans, runs, the status and `mgmt prune` say about remnants.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use indexmap::IndexMap;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::plural::counted;
 use mgmt_base::time::{time_after, unix_ms};
@@ -380,6 +382,34 @@ impl RemnantRecord {
         })
     }
 
+    /// Its resource, and its object if the text names that.
+    fn label(&self) -> String {
+        match self.text.starts_with(&format!("{} ", self.object)) {
+            true => format!("{} ({})", self.resource, self.object),
+            false => self.resource.clone(),
+        }
+    }
+
+    /// The text without its own names, which is the same for all remnants with this reason.
+    fn general_text(&self) -> String {
+        let rest = self.text.strip_prefix("it ").or_else(|| self.text.strip_prefix(&format!("{} ", self.object)));
+        let Some(rest) = rest else { return self.text.clone() };
+        let name = Id::parse(&self.resource).map(|id| id.name.to_string()).unwrap_or_default();
+        let placeholders = [(self.resource.as_str(), "RESOURCE"), (self.object.as_str(), "NAME"), (&name, "NAME")];
+        // The odd parts are commands, which contain the names.
+        let generalize = |(number, part): (usize, &str)| match number % 2 {
+            0 => part.to_owned(),
+            _ => {
+                let general = |word: &str| {
+                    let own = placeholders.iter().find(|(own, _)| word.trim_matches('\'') == *own);
+                    own.map_or(word, |(_, placeholder)| placeholder).to_owned()
+                };
+                part.split(' ').map(general).collect::<Vec<_>>().join(" ")
+            }
+        };
+        format!("each {}", rest.split('`').enumerate().map(generalize).collect::<Vec<_>>().join("`"))
+    }
+
     fn is_warning(&self) -> bool {
         self.standing == RemnantState::NeedsConfirmation || self.grants_access
     }
@@ -409,9 +439,9 @@ impl RemnantList {
         self.records.iter().filter(|record| record.standing != RemnantState::Pruning)
     }
 
-    /// The warnings or the notes, up to a limit.
-    fn lines(&self, are_warnings: bool) -> Vec<Explanation> {
-        let mut chosen = self.left().filter(|record| record.is_warning() == are_warnings);
+    /// One line for each remnant with a warning, up to a limit.
+    fn lines(&self) -> Vec<Explanation> {
+        let mut chosen = self.left().filter(|record| record.is_warning());
         let line =
             |record: &RemnantRecord| Explanation { text: format!("remnant {record}"), has_command: record.has_command };
         let mut lines: Vec<_> = chosen.by_ref().take(LINES_MAX).map(line).collect();
@@ -421,19 +451,54 @@ impl RemnantList {
         lines
     }
 
+    /// The warnings or the notes, up to a limit. Remnants that stay for the same reason share a line.
+    fn grouped_lines(&self, are_warnings: bool) -> Vec<String> {
+        let mut groups = IndexMap::<_, Vec<_>>::new();
+        for record in self.left().filter(|record| record.is_warning() == are_warnings) {
+            groups.entry(record.general_text()).or_default().push(record);
+        }
+        let line = |(text, records): (&String, &Vec<&RemnantRecord>)| match records[..] {
+            [only] => format!("remnant {only}"),
+            _ => {
+                let mut names: Vec<_> = records.iter().take(LINES_MAX).map(|record| record.label()).collect();
+                names.extend((records.len() > LINES_MAX).then(|| format!("and {} more", records.len() - LINES_MAX)));
+                format!("remnants {}: {text}", names.join(", "))
+            }
+        };
+        let mut lines: Vec<_> = groups.iter().take(LINES_MAX).map(line).collect();
+        if let more @ 1.. = groups.values().skip(LINES_MAX).map(Vec::len).sum::<usize>() {
+            lines.push(format!("and {}", counted(more as u64, "more remnant")));
+        }
+        lines
+    }
+
+    /// The warnings for a person to read, with one line for each reason.
+    pub fn grouped_warnings(&self) -> Vec<String> {
+        self.problem.iter().cloned().chain(self.grouped_lines(true)).collect()
+    }
+
+    /// Removes what the same command has already printed.
+    pub fn remove_listed(&mut self, listed: &Self) {
+        let texts: BTreeSet<_> = listed.records.iter().map(ToString::to_string).collect();
+        self.records.retain(|record| !texts.contains(&record.to_string()));
+        self.problem.take_if(|problem| listed.problem.as_ref() == Some(problem));
+        self.is_name_taken &= !listed.is_name_taken;
+    }
+
     /// Logs the lines that are new.
     pub(crate) fn log_since(&self, before: &Self) {
-        let mut known = [before.warnings(), before.notes()].concat();
+        let mut new = self.clone();
+        new.remove_listed(before);
         // Only the time of a removal that still waits has changed.
         let is_waiting = |record: &&RemnantRecord| record.standing == RemnantState::Waiting;
-        let has_waited = |it: &&RemnantRecord| before.left().filter(is_waiting).any(|old| old.object == it.object);
-        known.extend(self.left().filter(is_waiting).filter(has_waited).map(|record| format!("remnant {record}")));
-        self.warnings().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::warn!("{}", Escaped(it)));
-        self.notes().iter().filter(|it| !known.contains(it)).for_each(|it| tracing::info!("{}", Escaped(it)));
+        let has_waited = |it: &RemnantRecord| before.left().filter(is_waiting).any(|old| old.object == it.object);
+        new.records.retain(|record| !(is_waiting(&record) && has_waited(record)));
+        new.grouped_warnings().iter().for_each(|it| tracing::warn!("{}", Escaped(it)));
+        new.notes().iter().for_each(|it| tracing::info!("{}", Escaped(it)));
     }
 
     fn warning_lines(&self) -> impl Iterator<Item = Explanation> {
-        self.problem.iter().map(Explanation::plain).chain(self.lines(true))
+        self.problem.iter().map(Explanation::plain).chain(self.lines())
     }
 
     pub fn warnings(&self) -> Vec<String> {
@@ -458,6 +523,6 @@ impl RemnantList {
         };
         let taken = "this run prunes nothing, because the agent's graph has the same `prune:` name";
         let more = self.left().next().map(|_| remedy).into_iter().chain(self.is_name_taken.then_some(taken));
-        self.lines(false).into_iter().map(|line| line.text).chain(more.map(str::to_owned)).collect()
+        self.grouped_lines(false).into_iter().chain(more.map(str::to_owned)).collect()
     }
 }

@@ -228,6 +228,7 @@ impl AgentControlHandler {
             checks_only: pauses.problem(),
             warnings,
             notes,
+            polled: self.polled_resources(),
             etcd_api: self.etcd_url(),
             watches: WatchStatus {
                 watches: watches.watches,

@@ -67,6 +67,9 @@ pub struct AgentStatus {
     pub warnings: Vec<String>,
     /// Other remarks, such as the warnings of the graph. They do not change the result of `status --check`.
     pub notes: Vec<String>,
+    /// The resources whose drift only polling finds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub polled: Vec<String>,
     /// The URL at which it offers the etcd API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd_api: Option<String>,

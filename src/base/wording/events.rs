@@ -71,7 +71,7 @@ impl EventCause {
     pub fn label(&self) -> String {
         match self {
             Self::Local(Cause::First) => "first check".to_owned(),
-            Self::Local(Cause::Reload) => "new graph".to_owned(),
+            Self::Local(Cause::Reload) => "new graph or input".to_owned(),
             Self::Local(Cause::Refresh) => "notified".to_owned(),
             Self::Local(Cause::Tick) => "timer".to_owned(),
             other => other.to_string(),

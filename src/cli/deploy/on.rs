@@ -135,7 +135,7 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
         OnQuestion::Confirm { .. } | OnQuestion::Prune(_) | OnQuestion::Events { .. } | OnQuestion::Who { .. } => {
             unreachable!("it has a dialog of its own")
         }
-        OnQuestion::Plan { .. } => OperatorAction::Plan { files: None, guards: true },
+        OnQuestion::Plan { .. } => OperatorAction::plan(None, true),
         OnQuestion::Pause { targets, terms } => HostAction::Pause {
             targets: checked(targets)?,
             length_ms: u64::try_from(terms.length.as_millis()).unwrap_or(u64::MAX),

@@ -3,13 +3,17 @@
 mod corrections;
 mod record;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use mgmt_agent::change::effects::{PlannedEffects, unloaded_warnings};
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::kinds::KINDS;
-use mgmt_agent::plan::entries::Disclosure;
-use mgmt_agent::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
+use mgmt_agent::plan::files::Disclosure;
+use mgmt_agent::plan::{
+    EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, agent_fingerprint, plan_graph, takes_agents_answer,
+};
 use mgmt_agent::prune::{self, AccessReview, LedgerFile, PruneOptions, RemnantList, Runner};
 use mgmt_agent::service::index::{HostIndex, StoredId};
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
@@ -21,8 +25,10 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_fleet::caller::local_pruning;
 
-use mgmt_engine::Graph;
+use mgmt_engine::{Graph, Id};
+use mgmt_fleet::deploy::link::AgentLink;
 use mgmt_fleet::plan_text::{Extent, entry_rows};
+use mgmt_fleet::reach::AgentReach;
 use mgmt_fleet::ssh::worker::commands::Applier;
 use mgmt_site::assemble::{self, AssembledGraph, PartSummary};
 use mgmt_site::site_files::graph_path;
@@ -129,7 +135,11 @@ pub(in crate::cli) fn make(
     let owners: Vec<_> = files.map(|file| RefreshOwner::new(name, Some(file))).collect();
     let mut earlier = EarlierRuns::load(&host_dir.path(), &owners, &graph, None)?;
     earlier.has_restore_point = matches!(applier, Applier::Deploy);
-    let mut input = PlanInput { guards: !args.no_guards, earlier, ..PlanInput::default() };
+    if matches!(applier, Applier::Agent | Applier::Deploy) || service.runs(path) {
+        earlier.settled = &healthy_in_agent(&graph, &host_dir) - &earlier.refreshes;
+    }
+    let values = assembled.expansion.used_values();
+    let mut input = PlanInput { guards: !args.no_guards, earlier, values, ..PlanInput::default() };
     let mut corrected = BTreeSet::new();
     let make_index = |exchange| {
         let details = assembled.relations.iter().cloned().zip(std::iter::repeat(String::new()));
@@ -164,6 +174,19 @@ pub(in crate::cli) fn make(
     plan.warnings.extend(access.warnings.iter().cloned());
     let part = assembled.part.map(|part| part.summary);
     Ok(Some(GraphPlan { graph, plan, part, remnants, access, effects, corrected, age }))
+}
+
+/// The resources whose result the agent knows. An agent that is stopped, or older than 0.4.0, knows none.
+fn healthy_in_agent(graph: &Graph, host_dir: &HostDir) -> BTreeSet<Id> {
+    let vertices = graph.vertices().iter().filter(|vertex| takes_agents_answer(graph, vertex));
+    let mut ids: BTreeMap<_, _> = vertices.map(|vertex| (agent_fingerprint(vertex), vertex.id.clone())).collect();
+    if ids.is_empty() {
+        return BTreeSet::new();
+    }
+    let request = OperatorRequest::Healthy(ids.keys().copied().collect());
+    let healthy = AgentLink(AgentReach::Local(host_dir.to_args())).call::<BTreeSet<ContentHash>>(&request);
+    let healthy = healthy.inspect_err(|failure| tracing::debug!("{failure}")).unwrap_or_default();
+    healthy.iter().filter_map(|fingerprint| ids.remove(fingerprint)).collect()
 }
 
 fn read_options(
@@ -221,16 +244,22 @@ pub(super) fn print(
     if let Some((text, _)) = age {
         write!(out, "{}", style.fold(&format!("({text})")))?;
     }
-    let entries = plan.entries(graph, |_| Disclosure::Diff);
+    let disclosure = if args.show_private { Disclosure::Private } else { Disclosure::Diff };
+    let entries = plan.entries(graph, |_, _| disclosure);
     write!(out, "{}", style.plan(&entry_rows(&entries, Extent::of(args.full_diff))))?;
     plan.warnings.iter().try_for_each(|text| write!(out, "{}", style.line(Colour::Yellow, "warning: ", text)))?;
     part.iter().try_for_each(|part| write!(out, "{}", style.line(Colour::Yellow, "partial: ", &part.to_string())))?;
     write!(out, "{}", style.remnants(remnants))?;
-    let differing = plan.provisional.values().filter(|it| it.result != PlannedResult::Ok).count();
+    let currently_ok = plan.provisional.values().filter(|it| it.result == PlannedResult::Ok).count();
+    let may_change = plan.provisional.len() - currently_ok;
     let part = |(answer, count): (PlanAnswer, usize)| match answer {
-        PlanAnswer::Unknown if differing > 0 => format!("{count} unknown (probable changes among them: {differing})"),
-        _ => format!("{count} {}", answer.name()),
+        PlanAnswer::Unknown => {
+            let unknown = count - may_change - currently_ok;
+            let parts = [(may_change, "may change"), (unknown, "unknown"), (currently_ok, "currently ok")];
+            parts.into_iter().filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect()
+        }
+        _ => vec![format!("{count} {}", answer.name())],
     };
-    let parts: Vec<_> = plan.counts().into_iter().map(part).collect();
+    let parts: Vec<_> = plan.counts().into_iter().flat_map(part).collect();
     Ok(format!("plan: {}", parts.join(", ")))
 }

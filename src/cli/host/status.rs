@@ -1,5 +1,6 @@
 //! `mgmt status`: shows the state of a running agent and its mesh.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use mgmt_agent::action::has_recheck_failed;
@@ -102,7 +103,7 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
     let deploy = status.deploy.iter().flat_map(crate::cli::deploy::obey::status_lines);
     lines.extend(deploy.map(|line| style.fold(&Escaped(&line).to_string())));
     lines.extend(pause_lines(status, style));
-    let counts: Vec<_> = status.counts.iter().map(|(state, count)| format!("{count} {}", state_label(state))).collect();
+    let counts: Vec<_> = current_counts(status).iter().map(|(state, count)| format!("{count} {state}")).collect();
     let (changes, failures) = (counted(status.changes, "change"), counted(status.failures, "failure"));
     let total = format!("{changes} and {failures} since the agent started at {}", Printable(&status.started));
     let current = if counts.is_empty() { String::new() } else { format!("resources now: {}; ", counts.join(", ")) };
@@ -112,10 +113,25 @@ fn text(status: &AgentStatus, all: bool, style: ResultStyle) -> String {
         status.mesh.as_ref().and_then(|mesh| usage_line(&mesh.node.as_ref()?.usage)),
         exchange_line(&status.exchange),
         watches_line(&status.watches),
+        polled_line(&status.polled),
     ];
     lines.extend(details.into_iter().flatten().map(|line| style.fold(&line)));
     lines.extend(status.resources.iter().chain(&status.postponed).map(|resource| resource_line(resource, style)));
     lines.concat() + &members_table(status.peers.as_deref().unwrap_or_default(), all, style)
+}
+
+fn polled_line(polled: &[String]) -> Option<String> {
+    (!polled.is_empty()).then(|| format!("polled, because changes cannot be watched: {}", Escaped(&some_of(polled))))
+}
+
+/// The number of resources in each state. A resource that mgmt has changed at some time is OK now.
+fn current_counts(status: &AgentStatus) -> BTreeMap<&str, u64> {
+    let mut counts = BTreeMap::new();
+    for (state, count) in &status.counts {
+        let state = if state == VertexState::Changed.word() { VertexState::Clean.word() } else { state };
+        *counts.entry(state_label(state)).or_default() += count;
+    }
+    counts
 }
 
 /// The grade, and its reasons apart from the resources, which have lines of their own.

@@ -8,15 +8,16 @@ use serde::{Deserialize as _, Serialize};
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlanAdditions, PlannedOutcome};
-use mgmt_agent::deploy::signed::command::OperatorCommand;
-use mgmt_agent::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployPolicy};
+use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand, SHARED_BYTES_MAX, SharedChanges};
+use mgmt_agent::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, BundleId, CheckTime, DeployPolicy};
 use mgmt_agent::deploy::signed::text::Signed;
-use mgmt_base::failure::Failure;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::json_size;
 use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::HostSelector;
 
 use crate::console::Console;
-use crate::plan_text::{Extent, host_rows};
+use crate::plan_text::{Extent, host_rows, shared_name};
 
 use super::asking::ask_hosts;
 use super::findings::{is_off, unverified_line};
@@ -63,6 +64,11 @@ pub fn show_running(
     remnants.into_iter().try_for_each(|(names, hosts)| {
         console.line(&format!("remnants on {} (review with `mgmt on HOSTS -- prune`): {names}", some_of(hosts)))
     })
+}
+
+/// Whether a host reads this kind of export, this map or this key.
+fn collects(plan: &HostPlan, shared: &str) -> bool {
+    plan.collects.iter().any(|wanted| wanted == shared || (wanted.contains('/') && shared.starts_with(wanted.as_str())))
 }
 
 fn name_list(first: &BTreeSet<String>, count: usize) -> Option<String> {
@@ -117,9 +123,41 @@ impl FleetPlan {
                 released: plan.released.clone(),
                 released_count: plan.released_count,
                 collects: plan.collects.clone(),
+                shared: SharedChanges::new(),
             });
             self.additions.insert(host.clone(), additions);
         }
+    }
+
+    /// Plans the collectors again, with the values that the other hosts' plans announce. Call it after choosing the
+    /// canary: these changes follow from those of other hosts. A host that is too old keeps its first plan.
+    pub(super) fn add_collected_changes(
+        &mut self,
+        session: &mut SiteSession,
+        files: BundleId,
+        guards: bool,
+    ) -> Result<(), Failure> {
+        let mut shared: SharedChanges = self.additions.values().flat_map(|new| new.shared.clone()).collect();
+        shared.retain(|key, _| self.hosts.values().any(|plan| collects(plan, key)));
+        if shared.is_empty() || json_size(&shared) > SHARED_BYTES_MAX {
+            return Ok(());
+        }
+        let collectors = self.hosts.iter().filter(|(_, plan)| shared.keys().any(|key| collects(plan, key)));
+        let collectors = collectors.map(|(host, _)| host.clone()).collect();
+        let action = OperatorAction::Plan { files: Some(files), guards, shared };
+        let question = FleetQuestion::Command(session.sign_command(HostSelector::default(), action)?);
+        let result = ask_hosts(&session.link, &question, Some(collectors), SILENCE_WAIT, |answers| {
+            for (host, answer) in answers {
+                let FleetAnswer::Answer(value) = answer else { continue };
+                let (Ok(later), Some(plan)) = (HostPlan::deserialize(value), self.hosts.get_mut(&host)) else {
+                    continue;
+                };
+                let HostPlan { lines, changes, group, entries, more_entries, unverified, .. } = later;
+                *plan = HostPlan { lines, changes, group, entries, more_entries, unverified, ..std::mem::take(plan) };
+            }
+            Ok(())
+        });
+        result.or_else(|failure| if failure.exit == Exit::Outdated { Ok(()) } else { Err(failure) })
     }
 
     /// Marks a host as waiting if the new version also requires its failing check before the change.
@@ -237,27 +275,19 @@ impl FleetPlan {
     fn consequences(&self) -> Vec<String> {
         let all =
             |part: fn(&HostPlan) -> &BTreeSet<String>| self.hosts.values().flat_map(part).collect::<BTreeSet<_>>();
-        let name = |key: &str| {
-            key.strip_prefix("m/").or_else(|| key.strip_prefix("k/")).unwrap_or(key).trim_end_matches('/').to_owned()
-        };
         let mut lines = Vec::new();
         for shared in all(|plan| &plan.shares) {
-            let collects = |plan: &HostPlan| {
-                plan.collects
-                    .iter()
-                    .any(|wanted| wanted == shared || (wanted.contains('/') && shared.starts_with(wanted.as_str())))
-            };
-            let hosts = some_of(self.hosts.iter().filter(|(_, plan)| collects(plan)).map(|(host, _)| host));
+            let hosts = some_of(self.hosts.iter().filter(|(_, plan)| collects(plan, shared)).map(|(host, _)| host));
             let hosts = if self.is_partial { "any host that collects it".to_owned() } else { hosts };
-            lines
-                .extend((!hosts.is_empty()).then(|| {
-                    format!("collected data '{}' changes on {hosts}, without a staged rollout", name(shared))
-                }));
+            lines.extend((!hosts.is_empty()).then(|| {
+                format!("collected data '{}' changes on {hosts}, without a staged rollout", shared_name(shared))
+            }));
         }
         let collected: BTreeSet<_> = self.additions.values().flat_map(|new| &new.collects).collect();
         let irreversible = all(|plan| &plan.irreversible);
         lines.extend((!collected.is_empty()).then(|| {
-            format!("unsigned data read from the mesh: {}", some_of(collected.into_iter().map(|key| name(key))))
+            let names = some_of(collected.into_iter().map(|key| shared_name(key)));
+            format!("this version starts to collect data from other hosts, which no operator signs: {names}")
         }));
         lines.extend(unverified_line(self.hosts.iter().map(|(host, plan)| (host, &plan.unverified))));
         lines.extend((!irreversible.is_empty()).then(|| format!("cannot be undone: {}", some_of(irreversible))));

@@ -260,10 +260,8 @@ fn release(
     if session.snapshot.rollout.state.is_under_way() && !args.instead && !args.plan {
         return Err(other_deploy(session, "is still being deployed"));
     }
-    let command = session.sign_command(
-        HostSelector::default(),
-        OperatorAction::Plan { files: Some(draft.files), guards: args.guards },
-    )?;
+    let command =
+        session.sign_command(HostSelector::default(), OperatorAction::plan(Some(draft.files), args.guards))?;
     folder.into_iter().try_for_each(|folder| upload(&mut session, &command, folder))?;
     session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
     let mut plan = FleetPlan::ask(&mut session, command.clone())?;
@@ -284,6 +282,7 @@ fn release(
     manifest.policy.later_soak_ms.take_if(|_| !older_members.is_empty());
     let login_plan = LoginPlan::choose(&session, &plan, &manifest, &logins, args);
     let time = ExpectedTime::new(&session.snapshot, &plan, &login_plan, &manifest, older_members);
+    plan.add_collected_changes(&mut session, draft.files, args.guards)?;
     let outlook = DeployOutlook { plan: &plan, login: login_plan, checkout: draft.checkout_gap.as_ref(), time };
     show_plan(&session, &outlook, args, draft.is_alone, console)?;
     if args.plan {
@@ -345,10 +344,7 @@ fn publish(
 ) -> Result<Exit, Failure> {
     // The masters may have changed while the operator read the plan, or have removed the files.
     if unix_ms().abs_diff(command.time_ms) > mgmt_agent::deploy::signed::command::COMMAND_LIFE_MS / 10 {
-        command = session.sign_command(
-            HostSelector::default(),
-            OperatorAction::Plan { files: Some(manifest.files), guards: false },
-        )?;
+        command = session.sign_command(HostSelector::default(), OperatorAction::plan(Some(manifest.files), false))?;
         session.link.call::<()>(&OperatorRequest::Distribute(command))?;
     }
     let logins = LoginTerms { hosts: tests.hosts(), accepts_lockout: args.accept_lockout };

@@ -192,7 +192,7 @@ fn remarks(list: &RemnantList, host: &Survey) -> Vec<(&'static str, String)> {
     let for_operator =
         |text: &str| if host.enrolled_site().is_some() { remote_form(text, &[]) } else { ssh_form(text) };
     let notes = list.notes().into_iter().map(|text| ("note", for_operator(&text)));
-    list.warnings().into_iter().map(|text| ("warning", for_operator(&text))).chain(notes).collect()
+    list.grouped_warnings().into_iter().map(|text| ("warning", for_operator(&text))).chain(notes).collect()
 }
 
 impl SshRun {
@@ -251,12 +251,9 @@ impl SshRun {
         });
         let remnants = self.remark_lines(|host| {
             let survey = &host.host.survey;
-            let planned = remarks(&host.plan.remnants, survey);
-            host.kept_run()
-                .into_iter()
-                .flat_map(|it| remarks(&it.remnants, survey))
-                .filter(|it| !planned.contains(it))
-                .collect()
+            let mut remnants = host.kept_run().map(|it| it.remnants.clone()).unwrap_or_default();
+            remnants.remove_listed(&host.plan.remnants);
+            remarks(&remnants, survey)
         });
         lines.chain(remnants).collect()
     }

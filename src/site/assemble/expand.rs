@@ -28,6 +28,7 @@ mod write;
 pub use collect::MESH_ITEM_KEYS;
 pub use layers::LAYER_KEYS;
 pub use modules::USE_KEYS;
+pub use output::used_values::{UsedValue, UsedValues};
 pub use output::{Expansion, HostInputs, RuleChange, ShownValue};
 pub(super) use site::changes::ChangedInputs;
 pub use site::named_files::NamedFiles;

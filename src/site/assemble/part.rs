@@ -152,9 +152,8 @@ fn find_members(graph: &Graph, choices: &[Choice]) -> BTreeMap<usize, Membership
             members.extend((membership == Membership::Notified).then_some((number, Membership::KeepsRefresh)));
         } else if members.get(&number) < Some(&membership) {
             members.insert(number, membership);
-            let is_needed = |edge: &&Edge| {
-                !edge.order_only && !edge.in_list && (!edge.notify || membership == Membership::Needed)
-            };
+            let is_needed =
+                |edge: &&Edge| !edge.order_only && !edge.in_list && (!edge.notify || membership == Membership::Needed);
             unvisited.extend(incoming[number].iter().filter(is_needed).map(|edge| (edge.from, Membership::Needed)));
             unvisited
                 .extend(outgoing[number].iter().filter(|edge| edge.notify).map(|edge| (edge.to, Membership::Notified)));

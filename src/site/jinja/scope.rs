@@ -148,8 +148,7 @@ impl ValueScope {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Binding> {
-        let variable = self.variables.iter().find(|(variable, _)| **variable == *name);
-        variable.map(|(_, datum)| Ok(datum.clone())).or_else(|| {
+        self.variable(name).map(Ok).or_else(|| {
             if let Some(read) = self.file.read.lock().as_mut().filter(|read| !read.contains(name)) {
                 read.insert(name.into());
             }
@@ -165,6 +164,11 @@ impl ValueScope {
     pub(crate) fn undefined_names(&self) -> Vec<String> {
         let missed = self.file.missed.lock();
         missed.iter().filter(|name| self.peek(name).is_none()).map(ToString::to_string).collect()
+    }
+
+    /// The variable of a loop.
+    pub(crate) fn variable(&self, name: &str) -> Option<Datum> {
+        self.variables.iter().find(|(variable, _)| **variable == *name).map(|(_, datum)| datum.clone())
     }
 
     /// A value of the graph file. This does not count as reading it.

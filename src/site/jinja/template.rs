@@ -51,6 +51,14 @@ pub(crate) struct RenderedTemplate {
 pub(crate) struct TemplateVersion(Arc<str>, Option<u64>);
 
 impl RenderedTemplate {
+    /// The names of the values that it has read.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.inputs.iter().filter_map(|(input, _)| match input {
+            TemplateInput::Name(name) => name.as_str(),
+            _ => None,
+        })
+    }
+
     /// Its own template, and those that this has included or looked for.
     pub(crate) fn templates(&self) -> impl Iterator<Item = TemplateVersion> {
         self.inputs.iter().filter_map(|(input, then)| match input {
@@ -173,6 +181,12 @@ impl TemplateSet {
     pub(crate) fn has_raw_block(&self) -> bool {
         let known = self.sources.known.lock();
         known.values().flatten().any(|file| file.text.as_str().contains("endraw"))
+    }
+
+    /// The text of all templates that a result was made from.
+    pub(crate) fn text_of(&self, rendered: &RenderedTemplate) -> String {
+        let files = rendered.templates().filter_map(|TemplateVersion(path, _)| self.sources.get(&path));
+        files.map(|file| format!("{}\n", file.text.as_str())).collect()
     }
 
     pub(crate) fn exists(&self, path: &str) -> bool {

@@ -62,13 +62,27 @@ fn graph_text(resources: &[RandomResource], module: Option<usize>) -> String {
     json!({"resources": by_kind}).to_string()
 }
 
-fn in_modules(resources: &[RandomResource]) -> SiteDirectory {
+/// How the site orders its modules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ModuleOrder {
+    After,
+    /// With a skipped module before each.
+    Ordered,
+}
+
+fn in_modules(resources: &[RandomResource], order: ModuleOrder) -> SiteDirectory {
     let modules = 0..=resources.last().unwrap().module;
-    let entry = |number: usize| {
-        let after = Vec::from_iter(number.checked_sub(1).map(|previous| format!("m{previous}")));
-        json!({"module": format!("m{number}"), "after": after})
+    let entries = |number: usize| match order {
+        ModuleOrder::After => {
+            let after = Vec::from_iter(number.checked_sub(1).map(|previous| format!("m{previous}")));
+            vec![json!({"module": format!("m{number}"), "after": after})]
+        }
+        ModuleOrder::Ordered => {
+            vec![json!({"module": "skipped", "when": false}), json!({"module": format!("m{number}")})]
+        }
     };
-    let site = site(&json!({"use": Vec::from_iter(modules.clone().map(entry))}).to_string());
+    let uses = Vec::from_iter(modules.clone().flat_map(entries));
+    let site = site(&json!({"ordered": order == ModuleOrder::Ordered, "use": uses}).to_string());
     modules
         .for_each(|number| site.write(&format!("modules/m{number}/graph.yaml"), graph_text(resources, Some(number))));
     site
@@ -114,8 +128,12 @@ impl SimulatedHost<'_> {
     }
 }
 
-/// Runs the site's graph, with the actions ending in random order. Returns the positions in the order of their repairs.
-fn converge(site: &SiteDirectory, resources: &[RandomResource], random: &mut Random) -> Result<Vec<usize>, String> {
+/// Runs the site's graph, with the actions ending in random order. Returns the repairs and refreshes in their order.
+fn converge(
+    site: &SiteDirectory,
+    resources: &[RandomResource],
+    random: &mut Random,
+) -> Result<Vec<(ActionKind, usize)>, String> {
     let (path, host) = (site.path("graph.yaml"), Arc::new(HostServices::for_tests()));
     let options = AssembleOptions::for_file(&path).unwrap();
     let assembled = assemble(&mut GraphSite::open(&path), &options, &KnownExports::default(), KINDS, &host);
@@ -132,7 +150,9 @@ fn converge(site: &SiteDirectory, resources: &[RandomResource], random: &mut Ran
         let action = running.swap_remove(random.below(running.len()));
         let name = &schedule.id_of(action.ticket).unwrap().name;
         let position = name.trim_start_matches(['/', 'r']).parse().ok();
-        order.extend(position.filter(|_| action.kind == ActionKind::Apply));
+        if action.kind != ActionKind::Check {
+            order.extend(position.map(|position| (action.kind, position)));
+        }
         schedule.step(host.finish(&action, position), Moment::START);
     }
     let reports = format!("{:?}", schedule.take_reports());
@@ -152,8 +172,17 @@ fn ordered_modules_keep_the_waits_and_notifications_of_a_flat_graph() {
                 .unwrap_or_else(|failure| panic!("MGMT_SEED={seed}, {layout}: {failure}\n{resources:#?}"))
         };
         converge(&site(&graph_text(&resources, None)), "flat");
-        let order = converge(&in_modules(&resources), "in modules");
-        assert!(order.is_sorted_by_key(|position| resources[*position].module), "MGMT_SEED={seed}: {order:?}");
+        for layout in [ModuleOrder::After, ModuleOrder::Ordered] {
+            let actions = converge(&in_modules(&resources, layout), &format!("{layout:?}"));
+            let context = format!("MGMT_SEED={seed}, {layout:?}: {actions:?}");
+            let (repairs, refreshes): (Vec<_>, Vec<_>) = actions.iter().partition(|it| it.0 == ActionKind::Apply);
+            assert!(repairs.is_sorted_by_key(|(_, position): &&(_, usize)| resources[*position].module), "{context}");
+            if layout == ModuleOrder::Ordered {
+                let notified = BTreeSet::from_iter(resources.iter().filter_map(|it| it.notifies));
+                assert_eq!(refreshes.len(), notified.len(), "{context}");
+                assert!(actions.is_sorted_by_key(|(kind, _)| *kind == ActionKind::Refresh), "{context}");
+            }
+        }
     }
 }
 
@@ -199,6 +228,38 @@ resources: {file: [{path: ../../late, content: x}, {path: ../../shared, content:
         assert!(!site.ends(1, "apply .").err.contains("cycle"), "{uses}");
         assert!(site.path("shared").exists() && !site.path("late").exists(), "{uses}");
     }
+}
+
+/// Each module appends its name to `log`. The first one is slow, and fails if `broken` exists.
+const LOGGING_MODULES: &str = "
+== modules/base/graph.yaml
+resources: {exec: [{name: log, cmd: 'sleep 0.3; test ! -e broken && echo base >>log', shell: /bin/sh, cwd: ../..}]}
+== modules/app/graph.yaml
+resources: {exec: [{name: log, cmd: 'echo app >>log', shell: /bin/sh, cwd: ../..}]}";
+
+#[test]
+fn an_ordered_list_blocks_after_a_failure_and_selects_nothing() {
+    let site = site(&format!("ordered: true\nuse: [{{module: base}}, {{module: app}}]{LOGGING_MODULES}"));
+    site.ok("apply .");
+    site.ok("apply . --only app");
+    assert_eq!(site.read("log"), "base\napp\napp\n");
+    site.write("broken", "");
+    site.ends(1, "apply .");
+    assert_eq!(site.read("log"), "base\napp\napp\n");
+    site.edit("graph.yaml", "ordered: true", "ordered: always");
+    assert_has(&site.ends(65, "validate .").err, &["ordered"]);
+}
+
+#[test]
+fn a_chain_continues_through_skipped_modules_without_a_dependency() {
+    let uses = "{module: base}, {module: mail, when: false, after: [base]}, {module: db, hosts: [role=db], after: [mail]}, \
+                {module: app, after: [db]}";
+    let site = site(&format!("use: [{uses}]{LOGGING_MODULES}"));
+    site.ok("apply .");
+    site.ok("apply . --only app");
+    site.write("broken", "");
+    site.ends(1, "apply .");
+    assert_eq!(site.read("log"), "base\napp\napp\napp\n");
 }
 
 #[test]

@@ -187,3 +187,22 @@ fn a_secret_that_yaml_reads_as_a_comment_is_a_warning() {
     assert_has(&edit(&site, "password: a\nkey: #Xy12\n").expect_code(0).err, &["s.yaml.age:2: this value is empty"]);
     assert_eq!(edit(&site, "password: a\nkey: ''\n").expect_code(0).err, "");
 }
+
+#[test]
+fn a_plan_names_the_changed_values_and_shows_no_secret() {
+    let site = with_secret(" {file: [{name: env, path: env, template: env.j2, mode: '0600'}]}");
+    site.write(
+        "env.j2",
+        "A={{ a }}\nDSN=pg://shop:{{ password }}@db\n{% set t = password | b64encode %}B={{ b }}\nT={{ t }}\n",
+    );
+    let run = |line: &str| site.ok(&format!("{line} . --host-key db1"));
+    run("apply");
+    assert_has(&run("plan --set a=40"), &["(changes in: a)"]);
+    edit(&site, "password: correct-horse\n").shows(0, &[]);
+    let plans = [run("plan"), run("plan --json"), run("plan --show-private")];
+    plans.iter().for_each(|plan| assert_has(plan, &["(changes in: password"]));
+    assert_has(&plans[2], &["-(2 old lines not shown)", "+DSN=pg://shop:(secret)@db"]);
+    for secret in ["Tr0ub4dor", "VHIwdWI0ZG9y", "correct-horse", "Y29ycmVjdC1ob3JzZQ"] {
+        assert!(!plans.concat().contains(secret), "{secret} in {plans:?}");
+    }
+}

@@ -77,3 +77,32 @@ fn a_key_without_the_deploy_permission_sees_pending_restarts_but_no_diffs() {
     let answer = bert.run(&ask).shows(0, &["exec[restart]", "file[motd]"]).out;
     assert!(!answer.contains("by hand"), "{answer}");
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_collector_is_planned_with_the_new_announcements_and_an_unchanged_plan_is_empty() {
+    let fleet = LocalFleet::start(&[("web1", "")]);
+    let public = public_directory();
+    let write_site = |port: u16| {
+        fleet.write_site(&format!(
+            "  wait: [{{name: ready, cmd: 'true'}}]
+  kv: [{{name: backends, mapped: true, value: {port}, hosts: [web1], after: ['wait[ready]']}}]
+  file:
+  - name: config
+    path: '{}/config'
+    mode: '0644'
+    content: \"ports {{{{ backends | map(attribute='value') | join(' ') }}}}\\n\"
+    hosts: [lb1]
+collect: [{{map: backends}}]\n",
+            public.path().display()
+        ));
+    };
+    write_site(8080);
+    fleet.anna.run("deploy site --plan").shows(0, &["+ports 8080"]);
+    fleet.anna.run("deploy site").shows(0, &["Deploy complete"]);
+    let config = || fs::read_to_string(public.path().join("config")).unwrap_or_default();
+    fleet.wait_until("the backend is collected", || config() == "ports 8080\n");
+    fleet.anna.run("deploy site --plan").shows(0, &["2 hosts (lb1, web1): no changes"]);
+    write_site(9090);
+    fleet.anna.run("deploy site --plan").shows(0, &["lb1: 1 change", "-ports 8080", "+ports 9090"]);
+}

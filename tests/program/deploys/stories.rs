@@ -30,7 +30,7 @@ fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
         "lb1: no changes",
         "'file' changes on lb1",
         "cannot be undone: exec[",
-        "unsigned data read from the mesh: file",
+        "which no operator signs: file",
     ];
     anna.run("deploy site --plan").shows(0, &expected);
     assert_eq!((fleet.read("web1", "page"), &anna.json("deploy status")["number"]), (None, &0.into()));

@@ -29,9 +29,9 @@ fn resources_behind_a_command_are_compared_and_no_guard_runs() {
         "? exec[reload]: would run because it is notified (exec[build] runs first, and may change this result)\n",
         "? exec[migrate]: unknown, because",
         "? exec[report]: would run because it is notified, if exec[migrate] changes\n",
-        "? file[new]: would change: missing (exec[build] runs first, and may change this result)\n",
+        "? file[new]: would change: missing (new, with mode 0644, owner ",
         "? file[same]: currently ok (exec[build] runs first, and may change this result)\n",
-        "plan: 1 would change, 6 unknown (probable changes among them: 4), 0 ok",
+        "plan: 1 would change, 4 may change, 1 unknown, 1 currently ok, 0 ok",
     ];
     directory.mgmt(["plan", "graph.yaml"]).shows(0, &texts);
     let plan: Value = serde_json::from_str(&directory.mgmt(["plan", "graph.yaml", "--json"]).out).unwrap();
@@ -79,4 +79,31 @@ fn a_hidden_diff_is_summarized() {
     let plan = directory.mgmt(["plan", "graph.yaml"]).shows(0, &texts).out;
     assert!(!plan.contains("first"), "{plan}");
     directory.mgmt(["apply", "graph.yaml"]).shows(0, &["other matching lines removed"]);
+}
+
+#[test]
+fn each_member_of_a_tree_has_its_own_diff_and_its_own_privacy() {
+    let directory = ProgramDirectory::new();
+    directory.write("graph.yaml", "resources: {file: [{name: app, path: app/, source: release/}]}");
+    let long: String = (0..300).map(|number| format!("{number}\n")).collect();
+    for (name, text, mode) in [
+        ("app/shop.py", "old code\n", 0o644),
+        ("release/shop.py", "new code\n", 0o644),
+        ("app/key", "old key\n", 0o600),
+        ("release/key", "new key\n", 0o600),
+        ("release/lib/long.txt", &long, 0o644),
+    ] {
+        directory.write(name, text);
+        std::fs::set_permissions(directory.path(name), std::fs::Permissions::from_mode(mode)).unwrap();
+    }
+    let texts = [
+        "/app/key:\n    (contents hidden: the file is not world-readable",
+        "/app/lib/long.txt (new, with mode 0644, owner ",
+        "more lines; --full-diff shows them",
+        "/app/shop.py:\n    @@ -1 +1 @@\n    -old code\n    +new code\n",
+    ];
+    let plan = directory.mgmt(["plan", "graph.yaml"]).shows(0, &texts).out;
+    let record = directory.mgmt(["plan", "graph.yaml", "--json"]).shows(0, &["+new code"]).out;
+    assert!(!plan.contains("new key") && !record.contains("new key"), "{plan}{record}");
+    directory.mgmt(["plan", "graph.yaml", "--show-private"]).shows(0, &["-old key\n    +new key\n"]);
 }

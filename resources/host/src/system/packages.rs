@@ -41,6 +41,7 @@ use crate::system::packages::watchers::ActiveProvider;
 use crate::system::watches::FileWatches;
 
 pub use apt::needrestart;
+pub use dpkg::conffiles::Conffiles;
 
 use backend::PackageBackend;
 use change::{PackageChange, PackageOrigin};

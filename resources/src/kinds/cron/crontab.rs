@@ -10,8 +10,8 @@ use tokio::sync::Mutex;
 
 use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, RepairTarget,
-    Resource, ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Drift, Fault, PlannedEffect, Purpose,
+    RepairTarget, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::{Keep, PathChange};
@@ -48,6 +48,8 @@ pub(super) struct Crontab {
 pub(super) struct CrontabDrift {
     difference: String,
     spool_files: [PathBuf; 3],
+    /// Only in a plan.
+    change: Option<ContentChange>,
 }
 
 impl fmt::Display for CrontabDrift {
@@ -59,6 +61,10 @@ impl fmt::Display for CrontabDrift {
 impl Drift for CrontabDrift {
     fn target(&self) -> RepairTarget {
         RepairTarget::Fixed
+    }
+
+    fn content_change(&self) -> Option<ContentChange> {
+        self.change.clone()
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
@@ -101,10 +107,14 @@ impl Resource for Crontab {
             }
             Some(EditedCrontab { difference, lost_jobs, after, .. }) => {
                 let mut difference = self.with_lost_jobs(difference, &lost_jobs);
+                let mut change = None;
                 if context.purpose != Purpose::Converge {
+                    // Only its user may read a crontab.
+                    let before = Some(self.read().await?.into_bytes());
+                    change = Some(ContentChange { before, after: Some(after.clone().into_bytes()), hidden: true });
                     difference.extend(self.report_duplicates(Some(after)).await?.map(|report| format!("; {report}")));
                 }
-                CheckResult::Drifted(CrontabDrift { difference, spool_files: self.spool_files() })
+                CheckResult::Drifted(CrontabDrift { difference, spool_files: self.spool_files(), change })
             }
         })
     }

@@ -2,6 +2,8 @@
 //!
 //! This module must not know how a repair is carried out.
 
+mod member_diffs;
+
 use std::fmt;
 use std::fs::File;
 use std::io::Read as _;
@@ -13,7 +15,7 @@ use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
 use mgmt_engine::resource::{
-    ContentChange, DriftParts, FixedIn, PackageOverlap, PlannedEffect, Removals, RepairTarget,
+    ContentChange, Drift, DriftParts, FixedIn, PackageOverlap, PlannedEffect, Removals, RepairTarget, WrittenFile,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::Accounts;
@@ -318,6 +320,27 @@ impl FileDrift {
         }
     }
 
+    /// Describes a new entry with these permission bits. Its default group depends on its directory, and is left out.
+    pub(super) fn describe_new(&self, bits: u32) -> String {
+        let process_user = match rustix::process::geteuid().as_raw() {
+            0 => "root".to_owned(),
+            uid => uid.to_string(),
+        };
+        let owner = self.desired.owner.clone().unwrap_or(process_user);
+        let group = self.desired.group.as_ref().map(|group| format!(", group {group}")).unwrap_or_default();
+        format!("mode {bits:04o}, owner {owner}{group}")
+    }
+
+    /// For a resource that consists of several files.
+    pub(crate) fn as_written_file(&self) -> Option<WrittenFile> {
+        Some(WrittenFile {
+            path: self.desired.path.clone(),
+            change: Some(self.content_change()?),
+            created_as: self.created_as(),
+            is_in_private_directory: false,
+        })
+    }
+
     /// The present contents, unless they are too large to be shown.
     fn present_contents(&self) -> Option<Vec<u8>> {
         let size = u64::try_from(self.replaced_file()?.st_size).ok()?;
@@ -332,7 +355,7 @@ impl FileDrift {
     }
 }
 
-impl mgmt_engine::resource::Drift for FileDrift {
+impl Drift for FileDrift {
     fn is_object_missing(&self) -> bool {
         self.differences.contains(&FileDifference::Missing)
     }
@@ -406,6 +429,19 @@ impl mgmt_engine::resource::Drift for FileDrift {
             }
             _ => None,
         }
+    }
+
+    fn created_as(&self) -> Option<String> {
+        let creates = match self.repair {
+            FileRepair::Write { .. } => self.replaced_file().is_none(),
+            FileRepair::Directory { .. } => true,
+            _ => false,
+        };
+        creates.then(|| self.describe_new(self.final_bits()))
+    }
+
+    fn written_files(&self) -> Vec<WrittenFile> {
+        member_diffs::written_members(self)
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {

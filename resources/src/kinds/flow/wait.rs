@@ -126,7 +126,7 @@ impl WaitResource {
                 None => {}
             },
             _ if !context.purpose.allows_guards() => {
-                return CheckResult::Unknown("its condition was not tested".to_owned());
+                return CheckResult::Unknown("this plan runs no guards, so it does not test the condition".to_owned());
             }
             _ => {}
         }

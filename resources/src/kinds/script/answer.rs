@@ -253,9 +253,7 @@ impl Answer {
             found.removals = Some(Box::new(Removals { items, among, ..Removals::default() }));
         }
         found.losses = self.shown_remarks(LOSES);
-        for words in [&mut found.fragments, &mut found.changes] {
-            words.extend(found.losses.iter().map(|loss| format!("loses {loss}")));
-        }
+        found.fragments.extend(found.losses.iter().map(|loss| format!("loses {loss}")));
         let rules = self.shown_remarks(MENDED_RULE);
         let release = if self.remarks(MENDED_IN).any(|it| it == "0.3") { FixedIn::V0_3 } else { FixedIn::V0_2 };
         found.fixed_in = (!rules.is_empty()).then_some(release);
@@ -349,7 +347,11 @@ impl Answer {
             }
             let is_same = present == wanted;
             let (present, wanted) = (shown(present), shown(wanted));
-            let change = if argument.wants_absence() { "removed".to_owned() } else { format!("set {name}") };
+            let change = match self.reports_absence(argument) {
+                _ if argument.wants_absence() => "removed".to_owned(),
+                true => "created".to_owned(),
+                false => format!("changed {name}"),
+            };
             let words = (format!("{name} is {present}, wanted {wanted}"), change);
             return Ok((!is_same).then_some(words));
         }
@@ -359,7 +361,7 @@ impl Answer {
             (_, Some(words)) => format!("{name}: {}", shown(words.trim())),
             _ => return Err(format!("has to report `{name}=same` or `{name}=differs`")),
         };
-        Ok(Some((fragment, format!("set {name}"))))
+        Ok(Some((fragment, format!("updated {name}"))))
     }
 
     /// The arguments with which `set` brings this state back, and the parameters whose present values it does not tell.

@@ -35,7 +35,8 @@ impl StoppedRefresh {
         } else if !unit.triggered_by.is_empty() || !manager.unmet_conditions(&unit.id).await?.is_empty() {
             return Ok(Self::Needless);
         }
-        let starts_at_boot = unit.file_state.starts_with("enabled") || (unit.file_state == "generated" && unit.is_wanted);
+        let starts_at_boot =
+            unit.file_state.starts_with("enabled") || (unit.file_state == "generated" && unit.is_wanted);
         Ok(match starts_at_boot && desired.startup != Some(StartupState::Disabled) {
             true => Self::Missed("it is enabled, but stopped; to start it, set `state: running`".to_owned()),
             false => Self::Skipped,

@@ -34,7 +34,13 @@ pub struct OperatorCommand {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum OperatorAction {
     /// Plan these files, or else the graph that runs.
-    Plan { files: Option<BundleId>, guards: bool },
+    Plan {
+        files: Option<BundleId>,
+        guards: bool,
+        /// What other hosts would share differently. 0.3.0 rejects the command unless this is empty.
+        #[serde(default, skip_serializing_if = "SharedChanges::is_empty")]
+        shared: SharedChanges,
+    },
     /// Pause resources, or else everything.
     Pause { targets: Vec<String>, length_ms: u64, message: Option<String> },
     /// End the pauses that signed commands have made.
@@ -50,6 +56,11 @@ pub enum OperatorAction {
     /// Any other action on a host. `Pause`, `Resume`, `Remnants` and `Prune` are the spellings that 0.2.0 reads.
     Act(HostAction),
 }
+
+/// New values of the mesh's keys, such as `m/backends/web1`. `None` deletes a key.
+pub type SharedChanges = std::collections::BTreeMap<String, Option<String>>;
+/// Their size as JSON, which leaves room for the rest of a signed command.
+pub const SHARED_BYTES_MAX: usize = 12 << 10;
 
 /// New values of labels, by name. `None` removes a label.
 pub type LabelChanges = std::collections::BTreeMap<String, Option<String>>;
@@ -83,6 +94,10 @@ impl From<HostAction> for OperatorAction {
 }
 
 impl OperatorAction {
+    pub const fn plan(files: Option<BundleId>, guards: bool) -> Self {
+        Self::Plan { files, guards, shared: SharedChanges::new() }
+    }
+
     /// The action on a host that it carries, in either spelling.
     pub fn host_action(&self) -> Option<HostAction> {
         Some(match self.clone() {
@@ -98,7 +113,7 @@ impl OperatorAction {
     /// The right that it takes, and whether as many keys must sign as for a version: new guards run as root.
     pub fn authority(&self) -> (KeyRight, bool) {
         match self {
-            Self::Plan { files: Some(_), guards } => (KeyRight::Deploy, *guards),
+            Self::Plan { files: Some(_), guards, .. } => (KeyRight::Deploy, *guards),
             // Labels choose what runs.
             Self::Label { plan, .. } => (KeyRight::Deploy, !*plan),
             Self::Decide { .. } => (KeyRight::Deploy, false),

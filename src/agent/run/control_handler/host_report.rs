@@ -21,7 +21,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AgentControlHandler, REPORTED_RESOURCES_MAX};
-use crate::plan::{PlannedResult, plan_vertex};
+use crate::plan::plan_vertex;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
 
@@ -218,7 +218,7 @@ impl AgentControlHandler {
         let files = resources.filter(|(resource, number)| resource.drift.is_some() && has_paths(**number));
         for (resource, number) in files.take(DIFFS_MAX).collect::<Vec<_>>() {
             let Ok(result) = timeout_at(deadline, plan_vertex(graph, *number)).await else { return };
-            if let PlannedResult::WouldChange { change: Some(change), .. } = result {
+            if let Some(change) = result.content_change() {
                 resource.diff = Some(shortened(block_in_place(|| format_diff(&change, DIFF_LINES_MAX))));
             }
         }

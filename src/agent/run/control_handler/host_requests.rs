@@ -121,7 +121,9 @@ impl AgentControlHandler {
             let (drift, change) = match index.get(&vertex.id).is_some_and(|resource| !resource.paths.is_empty()) {
                 false => (details.deferred_drift, None),
                 true => match plan_vertex(&graph, number).await {
-                    PlannedResult::WouldChange { drift, change, noop: false, .. } => (Some(drift), change),
+                    result @ PlannedResult::WouldChange { noop: false, .. } => {
+                        (Some(result.text()), result.content_change())
+                    }
                     PlannedResult::WouldFail { fault: text } | PlannedResult::Unknown { reason: text } => {
                         (Some(text), None)
                     }

@@ -15,7 +15,6 @@ use crate::run::loading::at_source;
 
 const GRAPH_WARNINGS_MAX: usize = 5;
 const UNREAD_FILES_MAX: usize = 20;
-const POLLED_NAMES_MAX: usize = 20;
 
 impl AgentControlHandler {
     /// Sets or removes the warning about a topic. A new one is logged.
@@ -65,14 +64,10 @@ impl AgentControlHandler {
         Some(self.etcd_listener.lock().as_ref()?.url())
     }
 
-    fn polled_note(&self) -> Option<String> {
+    pub(super) fn polled_resources(&self) -> Vec<String> {
         let index = self.records.index();
-        let mut polled = index.resources.iter().filter(|resource| resource.only_polled);
-        let mut names: Vec<_> = polled.by_ref().take(POLLED_NAMES_MAX).map(|it| it.id.0.to_string()).collect();
-        if let more @ 1.. = polled.count() {
-            names.push(format!("and {more} more"));
-        }
-        (!names.is_empty()).then(|| format!("polled, because changes cannot be watched: {}", names.join(", ")))
+        let polled = index.resources.iter().filter(|resource| resource.only_polled);
+        polled.map(|resource| resource.id.0.to_string()).collect()
     }
 
     /// Each says how to clear it.
@@ -125,7 +120,6 @@ impl AgentControlHandler {
         notes.extend(self.guards.objections(&self.engine).notes);
         notes.extend(self.awaits_quiet_site.lock().then(|| crate::prune::QUIET_SITE_NOTE.to_owned()));
         notes.extend(self.remnants().notes());
-        notes.extend(self.polled_note());
         let etcd = self.etcd_listener.lock().clone();
         notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));
         notes.extend(self.deploys.leftover_remarks().1);

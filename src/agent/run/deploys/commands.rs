@@ -148,10 +148,10 @@ impl AgentControlHandler {
             OperatorAction::Plan { files: None, .. } => {
                 self.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
-            OperatorAction::Plan { files: Some(bundle), guards } => {
+            OperatorAction::Plan { files: Some(bundle), guards, shared } => {
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.to_string())?;
                 let plan = self
-                    .plan_version(*bundle, command.fingerprints(), *guards, reader)
+                    .plan_version(*bundle, command.fingerprints(), shared, *guards, reader)
                     .await
                     .map_err(|failure| failure.to_string());
                 self.deploys.tidy(node).await;

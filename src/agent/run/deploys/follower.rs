@@ -284,7 +284,13 @@ impl SiteFollower {
                 .map_err(|failure| failure.to_string())?;
             let plan = self
                 .control
-                .plan_version(manifest.files, manifest.fingerprints(), false, super::planning::PlanReader::Other)
+                .plan_version(
+                    manifest.files,
+                    manifest.fingerprints(),
+                    &Default::default(),
+                    false,
+                    super::planning::PlanReader::Other,
+                )
                 .await
                 .map_err(|failure| failure.to_string())?;
             plan.obstacle(&manifest.removals).map_or(Ok(plan), Err)

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
+use mgmt_base::json::json_size;
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts, verdict};
 use mgmt_base::wording::without_word;
 use mgmt_engine::failed_repairs::DeclarationDigest;
@@ -16,7 +17,8 @@ use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_mesh::messages::printable;
 use mgmt_resources::remnants::is_removal;
-use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
+use mgmt_site::assemble::{self, AssembleOptions, AssembledGraph, GraphExchange, GraphSite, KnownExports};
+use mgmt_store::ExportView;
 use tokio::task::block_in_place;
 
 use crate::change::effects::unloaded_warnings;
@@ -25,11 +27,13 @@ use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::deploy::host::labels::change_labels;
 use crate::deploy::messages::{HostPlan, PlanAdditions, PlannedLine, PlannedOutcome};
-use crate::deploy::signed::command::LabelChanges;
+use crate::deploy::signed::command::{LabelChanges, SHARED_BYTES_MAX, SharedChanges};
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::{KINDS, is_command};
 use crate::plan::entries::{PlanEntry, PlanMark};
-use crate::plan::{EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, plan_graph};
+use crate::plan::{
+    EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, agent_fingerprint, plan_graph, takes_agents_answer,
+};
 use crate::prune::{self, AccessReview, Occasion, Operator, PruneOptions, RemnantList};
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::HostIndex;
@@ -43,6 +47,8 @@ use forecast::PlannedGraph;
 /// The items of each list in a plan. With them an answer stays within its limit.
 const LINES_MAX: usize = 60;
 const NAMES_MAX: usize = 10;
+/// Collected values may decide what else a graph collects.
+const MESH_READS_MAX: usize = 3;
 const PATTERNS_BYTES_MAX: usize = 16 << 10;
 /// The room that the disk needs besides that for copies, and for the copy of the program.
 const ROOM_BYTES_MIN: u64 = 16 << 20;
@@ -59,6 +65,22 @@ fn share_entry(name: &str) -> PlanEntry {
 fn share_line(name: &str) -> PlannedLine {
     let PlanEntry { resource, text, .. } = share_entry(name);
     PlannedLine { resource, outcome: PlannedOutcome::Changes, text, is_removal: false }
+}
+
+/// The keys that a host would write differently. Empty if they do not fit into a signed command.
+fn shared_changes(old: &GraphExchange, new: &GraphExchange, hostname: &str) -> SharedChanges {
+    let entries = |exchange: &GraphExchange| -> SharedChanges {
+        let maps = exchange.announcements.iter().flatten();
+        let maps = maps.map(|(map, value)| (format!("m/{map}/{hostname}"), value.clone()));
+        maps.chain(exchange.written_keys.iter().map(|(key, value)| (format!("k/{key}"), value.clone()))).collect()
+    };
+    let before = entries(old);
+    let after = entries(new);
+    let may_withdraw = !new.is_partial && new.announcements.is_some();
+    let withdrawn = before.keys().filter(|key| may_withdraw && key.starts_with("m/") && !after.contains_key(*key));
+    let mut changes: SharedChanges = withdrawn.map(|key| (key.clone(), None)).collect();
+    changes.extend(after.into_iter().filter(|(key, value)| value.is_some() && before.get(key) != Some(value)));
+    if json_size(&changes) > SHARED_BYTES_MAX { SharedChanges::new() } else { changes }
 }
 
 /// The changes that count for a rollout.
@@ -144,22 +166,31 @@ impl AgentControlHandler {
         let _planning = self.deploys.planning.lock().await;
         let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
         let graph = self.engine.graph();
-        let planned = PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None, access: None };
+        let planned = PlannedGraph {
+            graph: &graph,
+            index: &index,
+            exchange: &exchange,
+            changed: None,
+            access: None,
+            values: BTreeMap::new(),
+        };
         let plan = self.plan_graph(&planned, &[], true, reader).await?;
         Ok(disclosure::fit(plan.with_remnants(&block_in_place(|| self.pruner.remnants()))))
     }
 
-    /// The plan for a version whose files are here. `keys` are the fingerprints of its operators.
+    /// The plan for a version whose files are here. `keys` are the fingerprints of its operators. It takes the changes
+    /// in `shared` as made.
     pub(super) async fn plan_version(
         &self,
         bundle: BundleId,
         keys: Vec<String>,
+        shared: &SharedChanges,
         guards: bool,
         reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
         let given =
             PruneOptions { operator: Operator { account: None, keys }, ..self.prune_options(PruneOptions::default()) };
-        self.plan_files(Some(bundle), self.options(), given, guards, reader).await
+        self.plan_files(Some(bundle), self.options(), given, shared, guards, reader).await
     }
 
     /// The plan for the graph that runs, with other labels.
@@ -169,7 +200,7 @@ impl AgentControlHandler {
         options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(labels).collect();
         let given = self.prune_options(PruneOptions { occasion: Occasion::Labels, ..PruneOptions::default() });
         let files = self.deploys.state().active().map(|manifest| manifest.files);
-        self.plan_files(files, options, given, false, reader).await
+        self.plan_files(files, options, given, &SharedChanges::new(), false, reader).await
     }
 
     /// Without files, it plans the host's own graph.
@@ -178,6 +209,7 @@ impl AgentControlHandler {
         bundle: Option<BundleId>,
         mut options: AssembleOptions,
         given: PruneOptions,
+        shared: &SharedChanges,
         guards: bool,
         reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
@@ -191,9 +223,8 @@ impl AgentControlHandler {
         choice.point(&mut options);
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
         options.site.later_move = Some([absolute(&top), absolute(&directory.path("site"))]);
-        let known = self.deploys.exchange.status().exports.known;
         let mut site = choice.source.open();
-        let mut assembled = block_in_place(|| assemble::assemble(&mut site, &options, &known, KINDS, &self.host));
+        let mut assembled = block_in_place(|| self.assemble_with_mesh(&mut site, &options, shared));
         let graph = site.path().and_then(|path| path.strip_prefix(absolute(&top)).ok());
         let given = PruneOptions {
             applied_as: graph.map(|it| Path::new(&absolute(&directory.path("site"))).join(it)),
@@ -213,7 +244,14 @@ impl AgentControlHandler {
                 let file = given.applied_as.as_deref().or(site.path());
                 let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), file);
                 let access = Some((&access, &assembled.relations[..]));
-                let planned = PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed, access };
+                let planned = PlannedGraph {
+                    graph,
+                    index: &index,
+                    exchange: &assembled.exchange,
+                    changed,
+                    access,
+                    values: assembled.expansion.used_values(),
+                };
                 self.plan_graph(&planned, &[owner], guards, reader).await?
             }
             None => {
@@ -240,6 +278,28 @@ impl AgentControlHandler {
         Ok(disclosure::fit(plan.with_remnants(&remnants)))
     }
 
+    /// Also reads those keys of the mesh that the running graph does not follow. Blocks.
+    fn assemble_with_mesh(
+        &self,
+        site: &mut GraphSite,
+        options: &AssembleOptions,
+        shared: &SharedChanges,
+    ) -> AssembledGraph {
+        let mut known = KnownExports::clone(&self.deploys.exchange.status().exports.known);
+        let mut rounds = 0..MESH_READS_MAX;
+        loop {
+            let assembled = assemble::assemble(site, options, &known.with_changes(shared), KINDS, &self.host);
+            let wanted = &assembled.exchange.collected_kinds;
+            let lacks_keys = assembled.graph.is_some() && !wanted.is_subset(known.view.kinds());
+            match self.deploys.mesh.node() {
+                Some(node) if lacks_keys && rounds.next().is_some() => {
+                    known.view = ExportView::read(&node.store, wanted | known.view.kinds());
+                }
+                _ => return assembled,
+            }
+        }
+    }
+
     fn additions(&self, remnants: &RemnantList, exchange: &GraphExchange) -> PlanAdditions {
         let names = |list: &RemnantList| list.left().map(|it| it.resource.clone()).collect::<BTreeSet<_>>();
         let released = &names(remnants) - &names(&block_in_place(|| self.pruner.remnants()));
@@ -249,6 +309,7 @@ impl AgentControlHandler {
             released_count: released.len(),
             released: first_names(released),
             collects: first_names(collects.cloned()),
+            shared: shared_changes(&running, exchange, &self.hostname),
         }
     }
 
@@ -278,7 +339,9 @@ impl AgentControlHandler {
         let present: BTreeMap<_, _> = present.collect();
         let (earlier, old_failures) = self.earlier_runs(planned, owners, &present)?;
         let paused = paused_vertices(&self.pauses.in_force(), index);
-        let plan = plan_graph(graph, &PlanInput { guards, earlier, waiting: exchange.waiting.clone(), paused }).await;
+        let input =
+            PlanInput { guards, earlier, waiting: exchange.waiting.clone(), paused, values: planned.values.clone() };
+        let plan = plan_graph(graph, &input).await;
         let forecast = planned.forecast(&plan.results, &present, &self.deploys.state().baseline(present.values()));
         let verdict = verdict(&forecast, Consumer::Verification);
         let [unverified, lacking] = [Grade::Unverified, Grade::Unmet]
@@ -296,7 +359,8 @@ impl AgentControlHandler {
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
         let private = disclosure::private_paths(graph);
-        let mut entries = block_in_place(|| plan.entries(graph, |id| reader.disclosure(index, id, &private)));
+        let mut entries =
+            block_in_place(|| plan.entries(graph, |id, file| reader.disclosure(index, id, file, &private)));
         let old_names: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
         for entry in entries.iter_mut().filter(|entry| old_names.contains(&entry.resource)) {
             entry.text.push_str(" (not caused by this version)");
@@ -357,8 +421,24 @@ impl AgentControlHandler {
             kept.iter().filter(|id| is_new && is_wrong(id) && !is_postponed(id)).cloned().collect();
         let is_settled =
             |id: &Id| old_failures.contains(id) || (!earlier.refreshes.contains(id) && (is_new || !is_wrong(id)));
-        let settled = kept.iter().filter(|id| is_command(graph, id) && is_settled(id)).cloned().collect();
+        let mut settled: BTreeSet<_> =
+            kept.iter().filter(|id| is_command(graph, id) && is_settled(id)).cloned().collect();
+        // A resource that refers to a file of the site is built differently in the copy, and yet unchanged.
+        let unchanged =
+            graph.vertices().iter().filter(|it| planned.changed.as_ref().is_none_or(|ids| !ids.contains(&it.id)));
+        let healthy = unchanged.filter(|it| !present.contains_key(&it.id) && !earlier.refreshes.contains(&it.id));
+        settled.extend(healthy.filter(|it| takes_agents_answer(graph, it)).map(|it| it.id.clone()));
         Ok((EarlierRuns { kept: Some(kept), settled, has_restore_point: is_new, ..earlier }, old_failures))
+    }
+
+    /// Those of the [fingerprints](agent_fingerprint) that belong to a resource that is OK in the running graph.
+    pub(super) fn healthy_among(&self, fingerprints: &BTreeSet<ContentHash>) -> BTreeSet<ContentHash> {
+        let graph = self.engine.graph();
+        let snapshot = self.engine.snapshot();
+        let healthy = snapshot.vertices.iter().filter(|it| ResourceFacts::of_vertex(it).is_none());
+        let vertices = healthy.filter_map(|it| graph.number(&it.id)).map(|number| &graph.vertices()[number]);
+        let own = vertices.filter(|vertex| takes_agents_answer(&graph, vertex)).map(agent_fingerprint);
+        own.filter(|fingerprint| fingerprints.contains(fingerprint)).collect()
     }
 
     fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {

@@ -138,6 +138,7 @@ impl AgentControlHandler {
                 distribute_bundle(&*node?, &deploys.blobs, &command).await.map(to_json)?
             }
             OperatorRequest::Shared(kinds) => to_json(shared(&*node?, kinds)),
+            OperatorRequest::Healthy(fingerprints) => to_json(self.healthy_among(&fingerprints)),
             OperatorRequest::Obtain(bundle) => fetch_bundle(&*node?, &deploys.blobs, bundle).await.map(to_json)?,
             OperatorRequest::Fetch(parts) => to_json(with_blobs(&deploys.blobs, |blobs| blobs.serve(parts)).await?),
             OperatorRequest::Publish(site, publication) => {

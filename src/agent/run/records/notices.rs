@@ -52,6 +52,8 @@ pub(super) struct RevertedChange {
     /// `None` for a resource without files.
     path: Option<PathBuf>,
     extent: Extent,
+    /// Whether the resource's kind produces its file, instead of writing declared contents.
+    recreates: bool,
     repair_start: SystemTime,
 }
 
@@ -67,7 +69,8 @@ impl RevertedChange {
             (Subject::FilePart, _) => (top, Extent::Part),
             _ => (own, Extent::Other),
         };
-        Self { resource: resource.id.0.to_string(), path: path.cloned(), extent, repair_start }
+        let recreates = own.is_some() && resource.traits.subject == Subject::Other;
+        Self { resource: resource.id.0.to_string(), path: path.cloned(), extent, recreates, repair_start }
     }
 
     /// What the notice is about, and what `mgmt pause` takes. A pause of `/etc/passwd` would cover all users.
@@ -87,6 +90,8 @@ impl RevertedChange {
                 format!("{target} is managed, so it was changed to match {resource}.")
             }
             Extent::Part => format!("{target} is partly managed, so your change to {resource} was reverted."),
+            // What was there is gone, and the new one may differ, as a generated password does.
+            Extent::Other if self.recreates => format!("{target} is managed, so mgmt repaired it after your change."),
             _ => format!("{target} is managed, so your change was reverted."),
         };
         let (purpose, verb, argument) = match self.path.as_deref().filter(|_| aftermath.has_copy) {
@@ -186,7 +191,8 @@ mod tests {
     fn the_offered_command_covers_exactly_what_was_changed() {
         let notice = |resource: &str, path: &str, extent, has_copy, exists| {
             let (resource, path) = (resource.to_owned(), Some(path.into()));
-            let change = RevertedChange { resource, path, extent, repair_start: SystemTime::UNIX_EPOCH };
+            let change =
+                RevertedChange { resource, path, extent, recreates: false, repair_start: SystemTime::UNIX_EPOCH };
             change.text(Aftermath { has_copy, exists }, |verb| format!("mgmt {verb}"))
         };
         let notices = [

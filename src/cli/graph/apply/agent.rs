@@ -15,7 +15,6 @@ use mgmt_agent::handover::copy::SiteOrigin;
 use mgmt_agent::handover::version::{VerificationRecord, VersionResult};
 use mgmt_agent::handover::{ResultWait, SiteOffer};
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::prune::RemnantList;
 use mgmt_agent::run_result::{RunEnding, RunResult};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
@@ -81,10 +80,8 @@ impl Handover<'_> {
             style,
         };
         let mut work = follower.follow(&mut session, &terms)?;
-        let texts = |list: &RemnantList| list.records.iter().map(ToString::to_string).collect::<Vec<_>>();
-        if !self.output.is_data() && work.events.is_empty() && texts(&work.result.remnants) == texts(&plan.remnants) {
-            // The plan has listed them in the lines just above.
-            work.result.remnants.records.clear();
+        if !self.output.is_data() {
+            work.result.remnants.remove_listed(&plan.remnants);
         }
         Failure::unless_closed(self.print_result(&work, plan.record, &destination.site, style))?;
         Ok(exit_code(&work.result, self.has_detailed_exit))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_agent::plan::files::{Disclosure, diffs_text};
 use mgmt_agent::plan::{Condition, Plan, PlanAnswer, PlannedResult, Provisional};
 use mgmt_agent::prune::RemnantRecord;
 use mgmt_base::diff::format_diff;
@@ -79,11 +80,16 @@ enum ConditionRecord {
 
 fn result_record(result: &PlannedResult) -> ResultRecord {
     let details = match (result, result.answer()) {
-        (PlannedResult::WouldChange { drift, change, summary, noop, .. }, _) => Some(ResultDetails::WouldChange {
+        (PlannedResult::WouldChange { drift, files, noop, .. }, _) => Some(ResultDetails::WouldChange {
             drift: drift.clone(),
             noop: *noop,
-            diff: change.as_ref().map(|change| format_diff(change, usize::MAX)),
-            summary: summary.clone(),
+            diff: match result.content_change() {
+                Some(change) => Some(format_diff(&change, usize::MAX)),
+                None => {
+                    diffs_text(files, |it| if it.member.is_some() { Disclosure::Diff } else { Disclosure::Nothing })
+                }
+            },
+            summary: files.iter().find(|file| file.member.is_none()).and_then(|it| it.summary()).map(str::to_owned),
         }),
         (_, PlanAnswer::Ok) => None,
         (_, PlanAnswer::WouldChange) => {

@@ -11,7 +11,7 @@ use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
 use mgmt_agent::handover::sent::{SentApply, applied_site};
-use mgmt_agent::plan::entries::Disclosure;
+use mgmt_agent::plan::files::Disclosure;
 use mgmt_agent::prune::PruneOptions;
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Severity;
@@ -191,7 +191,7 @@ fn describe(planned: LocalPlan, hostname: &str, warnings: Vec<String>) -> SitePl
         }));
     }
     let pending = lines.iter().map(|line| line.resource.clone()).collect();
-    let entries = Some(planned.plan.entries(&planned.graph, |_| Disclosure::Diff));
+    let entries = Some(planned.plan.entries(&planned.graph, |_, _| Disclosure::Diff));
     SitePlan {
         pending,
         summary: HostPlan {

@@ -87,7 +87,7 @@ impl Expander<'_> {
         };
         let has_no_mesh = !self.input.options.site.follows_mesh && self.input.known_exports.mesh.is_none();
         if !self.follow(format!("{}{key}", Space::Keys.prefix())) && !has_no_mesh {
-            return Err(waits("the mesh has not answered yet"));
+            return Err(waits("this host has no data from the mesh yet"));
         }
         match self.mesh().keys.get(key) {
             Some(bytes) => announced(bytes, shape, key, item.place()).map_err(|why| waits(&why)),
@@ -133,7 +133,7 @@ impl Expander<'_> {
         if !(self.follow(Key::PEERS.to_owned()) && are_maps_known) {
             return Err(Unavailable::Waiting(Deferral::new(
                 Reason::Value,
-                format!("'{name}': the mesh has not answered yet"),
+                format!("'{name}': this host has no data from the mesh yet"),
             )));
         }
         let mut entries = Vec::new();

@@ -1,7 +1,7 @@
 //! The fields of one item: its name, its template, and where secrets and the values of other hosts may stand.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{Printable, closest_word};
@@ -11,6 +11,7 @@ use mgmt_resources::traits::{Identity, Subject};
 
 use super::evaluate::{all_of, has_expressions};
 use super::expander::{ErrorHandling, Expander};
+use super::output::used_values::ValueSources;
 use super::output::{ExpandedItem, ItemSection};
 use crate::assemble::convert;
 use crate::document::{YamlNode, YamlPair, YamlValue};
@@ -67,6 +68,9 @@ impl Expander<'_> {
         let filled = self.fill_fields(item, node, scope);
         let result = filled.and(self.fill_template(item, node, scope, last)).and(self.mark_sensitive(item, scope));
         named?;
+        if result.is_ok() && item.note.has_only_known_secrets {
+            item.sources = Some(Arc::new(self.value_sources(item, node, scope)));
+        }
         match result {
             Ok(()) => {}
             Err(reason @ Unavailable::Waiting(_)) if item.is_export() => return Err(reason),
@@ -81,6 +85,21 @@ impl Expander<'_> {
             Err(_) => (item.note.is_elsewhere, item.note.is_incomplete) = (true, true),
         }
         Ok(())
+    }
+
+    fn value_sources(&mut self, item: &ExpandedItem, node: YamlNode<'_>, scope: &ValueScope) -> ValueSources {
+        let mut sources = ValueSources::default();
+        sources.add_written(node);
+        let mut names = BTreeSet::from_iter(self.names_in(node));
+        if let Some(rendered) = &item.rendered {
+            names.extend(rendered.names().map(str::to_owned));
+            sources.written += &self.input.templates.text_of(rendered);
+        }
+        for name in names {
+            let datum = scope.variable(&name).or_else(|| scope.peek(&name)?.ok());
+            sources.values.extend(datum.map(|datum| (format!("{}{name}", item.module.prefix), datum)));
+        }
+        sources
     }
 
     /// Fills in a resource that is not made on this host, as far as needed to check it and to drop edges to it.

@@ -268,7 +268,8 @@ impl<'p> ModuleOrder<'p> {
         }
         // A module ends after the list in it, and so after the refreshes that waited for the list.
         let last = list_ends.last()?;
-        let outer: Vec<_> = self.finished.iter().filter(|it| user.prefix.starts_with(*it)).map(|it| end_of(it)).collect();
+        let outer: Vec<_> =
+            self.finished.iter().filter(|it| user.prefix.starts_with(*it)).map(|it| end_of(it)).collect();
         for end in outer {
             self.push_edge(&root, [last, &end], false, place);
         }

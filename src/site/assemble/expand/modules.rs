@@ -16,9 +16,9 @@ use super::trail::PassKind;
 use super::values::AssignmentSource;
 use crate::assemble::collect::makes_value;
 use crate::assemble::model::PruneSwitch;
-use crate::assemble::{convert, resources};
 use crate::assemble::top_level::{TopLevelKeys, declares_name};
 use crate::assemble::unknown_keys::META_KEYS_SUPPORTED;
+use crate::assemble::{convert, resources};
 use crate::document::{Document, YamlNode};
 use crate::jinja::DataEntry;
 use crate::jinja::{Datum, Marks, Unavailable, ValueScope};
@@ -120,8 +120,10 @@ impl Expander<'_> {
         let problem = match convert::boolean(node) {
             Ok(false) => return None,
             Ok(true) if root.get("use").is_some() => return Some(node.place()),
-            Ok(true) => GraphProblem::warning(node.place(), "", "`ordered` has no effect, because this file has no `use`")
-                .hint("it orders modules; to order resources, write `after`".to_owned()),
+            Ok(true) => {
+                GraphProblem::warning(node.place(), "", "`ordered` has no effect, because this file has no `use`")
+                    .hint("it orders modules; to order resources, write `after`".to_owned())
+            }
             Err(error) => error.into_problem("", "ordered"),
         };
         self.report(problem);
@@ -272,7 +274,8 @@ impl Expander<'_> {
             return;
         };
         let prefix = format!("{}{name}/", user.prefix);
-        let edges = self.with_errors(ErrorHandling::Ignore, |this| this.module_edges(item, "after", &prefix, user, scope));
+        let edges =
+            self.with_errors(ErrorHandling::Ignore, |this| this.module_edges(item, "after", &prefix, user, scope));
         self.pass.skipped_edges.extend(edges.into_iter().flatten());
         self.pass.result.gaps.unused_modules.push(prefix);
     }

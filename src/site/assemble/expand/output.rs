@@ -1,5 +1,7 @@
 //! What an expansion makes, and what the next one remembers of it.
 
+pub(super) mod used_values;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::ops::Range;
@@ -12,6 +14,7 @@ use mgmt_resources::KindInfo;
 use mgmt_resources::traits::{KindTraits, Subject};
 use serde::Serialize;
 
+use self::used_values::{UsedValues, ValueSources};
 use super::shapes::Assignment;
 use crate::assemble::convert;
 use crate::assemble::model::{ExpansionGaps, ResourceNote};
@@ -141,6 +144,8 @@ pub(super) struct ExpandedItem {
     pub(super) fields: Vec<DataEntry>,
     pub(super) note: ResourceNote,
     pub(super) rendered: Option<Arc<RenderedTemplate>>,
+    /// Only for a resource that is sensitive because of known secrets.
+    pub(super) sources: Option<Arc<ValueSources>>,
     /// Whether it is from an earlier expansion, so that the positions of its fields are void.
     pub(super) is_kept: bool,
 }
@@ -154,6 +159,7 @@ impl ExpandedItem {
             fields: Vec::new(),
             note: ResourceNote::default(),
             rendered: None,
+            sources: None,
             is_kept: false,
         }
     }
@@ -267,6 +273,8 @@ pub struct Expansion {
     pub(super) flags: HashMap<String, Vec<&'static str>>,
     pub(super) values: Vec<ResolvedValue>,
     pub(super) memory: ExpansionMemory,
+    /// By resource.
+    pub(super) value_sources: Vec<(mgmt_engine::Id, Arc<ValueSources>)>,
     pub prune: Option<crate::assemble::model::PruneSwitch>,
     /// What a front end has made, if the graph is in another language.
     pub translation: Option<Translation>,
@@ -310,6 +318,11 @@ impl Expansion {
             }
         }
         patterns
+    }
+
+    /// What each resource with secrets is made from. Resources with `sensitive: true` are left out.
+    pub fn used_values(&self) -> BTreeMap<mgmt_engine::Id, UsedValues> {
+        self.value_sources.iter().map(|(id, sources)| (id.clone(), sources.flatten())).collect()
     }
 
     /// All values of the site and its modules.

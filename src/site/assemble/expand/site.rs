@@ -356,6 +356,10 @@ impl GraphSite {
                 pass.result.origins = pass.items.iter().map(|item| item_origin(item)).collect();
             }
             complete_duplicates(&mut pass.items);
+            for item in pass.items.iter().filter(|item| item.note.has_only_known_secrets) {
+                let resources = item_origin(item).resources.into_iter();
+                pass.result.value_sources.extend(resources.filter_map(|id| Some((id, item.sources.clone()?))));
+            }
             problems.extend(exposed_secrets(&pass.items, options.site.other_host.is_none()));
             problems.extend(find_typos(&pass, options, machine));
             let document = write_document(&pass.items, &mut pass.result);

@@ -2,6 +2,7 @@
 //! that an interrupted dpkg left in `pending_updates`, which take precedence. Must not know who changes packages, or
 //! why.
 
+pub(super) mod conffiles;
 pub mod debconf;
 
 use std::collections::BTreeMap;

@@ -7,10 +7,13 @@ use mgmt_base::json::{json_size, to_json};
 use mgmt_engine::{Graph, Id};
 use mgmt_host::system::files::is_world_readable;
 use mgmt_resources::kinds::file::closed_path;
+use mgmt_resources::traits::Subject;
 use serde::Deserialize as _;
 
 use crate::deploy::messages::{FleetAnswer, HOST_ANSWER_BYTES_MAX, HostPlan};
-use crate::plan::entries::{Disclosure, PlanEntry, PlanMark};
+use crate::kinds::subject_of;
+use crate::plan::entries::{PlanEntry, PlanMark};
+use crate::plan::files::{Disclosure, PlannedFile};
 use crate::service::index::HostIndex;
 
 /// Leaves room for what surrounds the plan in an answer.
@@ -27,11 +30,21 @@ pub(crate) enum PlanReader {
 
 impl PlanReader {
     /// Nothing at or below the paths in `private` is sent.
-    pub(super) fn disclosure(self, index: &HostIndex, id: &Id, private: &BTreeSet<PathBuf>) -> Disclosure {
+    pub(super) fn disclosure(
+        self,
+        index: &HostIndex,
+        id: &Id,
+        file: &PlannedFile,
+        private: &BTreeSet<PathBuf>,
+    ) -> Disclosure {
         let is_public = |path: &PathBuf| !path.ancestors().any(|it| private.contains(it)) && is_world_readable(path);
-        let paths = index.get(id).map(|resource| &resource.paths[..]).unwrap_or_default();
+        let own_paths = || index.get(id).map(|resource| &resource.paths[..]).unwrap_or_default();
+        let paths = file.member.as_ref().map_or_else(own_paths, std::slice::from_ref);
         match self {
             Self::Other => Disclosure::Nothing,
+            Self::Deployer if file.is_in_private_directory => Disclosure::Summary,
+            // Every member can read the mesh's keys.
+            Self::Deployer if subject_of(id) == Subject::MeshKey => Disclosure::Diff,
             Self::Deployer if !paths.is_empty() && paths.iter().all(is_public) => Disclosure::Diff,
             Self::Deployer => Disclosure::Summary,
         }

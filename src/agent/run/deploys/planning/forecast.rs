@@ -6,7 +6,7 @@ use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, Verificati
 use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id};
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_site::assemble::GraphExchange;
+use mgmt_site::assemble::{GraphExchange, UsedValues};
 
 use crate::deploy::host::state::VerificationBaseline;
 use crate::plan::PlannedResult;
@@ -20,6 +20,8 @@ pub(super) struct PlannedGraph<'g> {
     pub(super) exchange: &'g GraphExchange,
     /// The resources that it adds or changes; `None` for the graph that runs.
     pub(super) changed: Option<BTreeSet<Id>>,
+    /// What its resources with secrets are made from. Empty for the graph that runs.
+    pub(super) values: BTreeMap<Id, UsedValues>,
     /// What it changes about access, and the relations of its resources; `None` for the graph that runs.
     pub(super) access: Option<(&'g AccessChanges, &'g [ResourceRelations])>,
 }

@@ -48,6 +48,7 @@ fn plan_args(handover: &Handover<'_>, destination: &CopyDestination, replacement
         no_guards: false,
         no_autoedges: false,
         full_diff: false,
+        show_private: false,
         detailed_exitcode: false,
         output: handover.output,
         remote: SshRunArgs::default(),

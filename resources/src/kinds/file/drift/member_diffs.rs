@@ -1,0 +1,80 @@
+//! Reads the members that the repair of a tree would copy, for the diffs of a plan.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::Read as _;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use mgmt_engine::resource::{ContentChange, WrittenFile};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
+
+use super::FileDrift;
+use crate::kinds::file::contents::INLINE_BYTES_MAX;
+use crate::kinds::file::desired::DesiredType;
+use crate::kinds::file::parent_dir::ParentDir;
+use crate::kinds::file::tree::TreeAction;
+
+/// The contents that a plan reads of one tree. Further members are listed without a diff.
+const TREE_BYTES_MAX: usize = 32 << 20;
+
+/// The contents of a regular file within the size limit, and whether all users may read it.
+struct Member {
+    bytes: Vec<u8>,
+    is_public: bool,
+}
+
+impl Member {
+    /// Follows no link, because another user may own the tree.
+    fn read(directory: impl AsFd, path: &Path) -> Option<Self> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH;
+        let file = File::from(openat2(directory, path, flags, Mode::empty(), resolve).ok()?);
+        let metadata = file.metadata().ok().filter(|it| it.is_file() && it.len() <= INLINE_BYTES_MAX)?;
+        let mut bytes = Vec::new();
+        file.take(INLINE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+        Some(Self { bytes, is_public: metadata.mode() & 0o004 != 0 })
+    }
+}
+
+fn open_root(drift: &FileDrift) -> Option<OwnedFd> {
+    ParentDir::open(&drift.desired).ok()?.entry(&drift.desired).ok()?.open_directory().ok()
+}
+
+pub(super) fn written_members(drift: &FileDrift) -> Vec<WrittenFile> {
+    let DesiredType::Directory(Some(source)) = &drift.desired.entry_type else { return Vec::new() };
+    let source = openat(CWD, source.as_path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok();
+    let root = open_root(drift);
+    let is_root_private = drift.final_bits() & 0o001 == 0;
+    let mut private_directories = HashSet::new();
+    let mut room = TREE_BYTES_MAX;
+    let mut files = Vec::new();
+    for step in &drift.steps {
+        let (mode, is_new) = match &step.action {
+            TreeAction::Copy { mode, replaces } => (*mode, replaces.is_none() || step.remove_first),
+            TreeAction::Directory(mode) | TreeAction::SetAttributes(mode) => {
+                private_directories.extend((mode & 0o001 == 0).then_some(step.path.as_path()));
+                continue;
+            }
+            TreeAction::Link(_) | TreeAction::Remove => continue,
+        };
+        let read_change = || {
+            let after = Member::read(source.as_ref()?, &step.path)?;
+            let before = if is_new { None } else { Some(Member::read(root.as_ref()?, &step.path)?) };
+            let is_public = mode & 0o004 != 0 && after.is_public && before.as_ref().is_none_or(|it| it.is_public);
+            Some(ContentChange { before: before.map(|it| it.bytes), after: Some(after.bytes), hidden: !is_public })
+        };
+        let change = if room > 0 { read_change() } else { None };
+        let size = change.iter().flat_map(|it| it.before.iter().chain(&it.after)).map(Vec::len).sum();
+        room = room.saturating_sub(size);
+        files.push(WrittenFile {
+            path: drift.desired.path.join(&step.path),
+            change,
+            created_as: is_new.then(|| drift.describe_new(mode)),
+            is_in_private_directory: is_root_private
+                || step.path.ancestors().any(|it| private_directories.contains(it)),
+        });
+    }
+    files
+}

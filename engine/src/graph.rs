@@ -89,6 +89,8 @@ pub struct OrderedLists {
     pub checkpoints: BTreeSet<usize>,
     /// The vertices whose refresh waits for the end of a list, each with the list's last checkpoint.
     pub handlers: BTreeMap<usize, usize>,
+    /// The vertices that copy a source. A new graph may come with new sources, so they wait like new vertices.
+    pub copiers: BTreeSet<usize>,
 }
 
 impl Edge {

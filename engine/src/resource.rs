@@ -595,6 +595,8 @@ pub struct ApplyContext {
     pub rank: u64,
     /// Set if only short-lived drift in files caused a refresh, and mgmt reverted it: the time since the drift began.
     pub reverted_drift_age: Option<Duration>,
+    /// Whether only changed inputs of the graph caused the action, such as values collected from other hosts.
+    pub follows_update: bool,
     /// Tells the action to end early.
     pub stop: StopSignal,
     /// Fencing token, if the vertex holds cluster semaphores: higher than that of every earlier holder on any host.
@@ -613,6 +615,7 @@ impl ApplyContext {
             is_unfinished: false,
             rank: 0,
             reverted_drift_age: None,
+            follows_update: false,
             stop: StopSignal::never(),
             fence: None,
             lease: None,

@@ -349,6 +349,16 @@ impl Engine {
         self.shared.lock().schedule.is_behind_unmet_condition(id)
     }
 
+    /// See [`Schedule::is_any_pending`].
+    pub fn is_any_pending(&self, ids: &BTreeSet<Id>) -> bool {
+        self.shared.lock().schedule.is_any_pending(ids)
+    }
+
+    /// See [`Schedule::is_following_update`].
+    pub fn is_following_update(&self, waiting: &BTreeSet<Id>) -> bool {
+        self.shared.lock().schedule.is_following_update(waiting)
+    }
+
     /// How long all vertices have been quiet (`None` while one is busy), and whether that is long enough. Cheaper than
     /// [`Engine::snapshot`].
     pub fn convergence(&self) -> (Option<Duration>, bool) {

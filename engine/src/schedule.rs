@@ -145,6 +145,8 @@ pub struct ScheduledAction {
     pub rank: u64,
     /// See [`ApplyContext::reverted_drift_age`](crate::resource::ApplyContext::reverted_drift_age).
     pub reverted_drift_age: Option<Duration>,
+    /// See [`ApplyContext::follows_update`](crate::resource::ApplyContext::follows_update).
+    pub follows_update: bool,
     /// For a check.
     pub usage: CheckUse,
     /// For a repair that may cause refreshes: the set that must be on disk before the repair starts.
@@ -234,6 +236,10 @@ pub struct Schedule {
     activities: ActivityCounts,
     /// Number of vertices that [advance the graph](ScheduledVertex::advances_graph).
     advancing: usize,
+    /// The slots of the [checkpoints](crate::graph::OrderedLists::checkpoints).
+    checkpoints: Vec<u32>,
+    /// Whether everything has been paused since the graph was loaded, so that its ordered lists have not really run.
+    is_loaded_while_paused: bool,
     /// Number of actions that were pulled and have not ended.
     running: usize,
     /// The number of the last event: see [`vertex`].
@@ -279,6 +285,8 @@ impl Schedule {
             side_effects: SideEffects::default(),
             activities: ActivityCounts::default(),
             advancing: 0,
+            checkpoints: Vec::new(),
+            is_loaded_while_paused: false,
             running: 0,
             revision: 1,
             generation_count: 0,
@@ -384,6 +392,7 @@ impl Schedule {
             has_failed,
             rank: vertex.rank,
             reverted_drift_age: vertex.reverted_drift.map(|start| now.since(start)),
+            follows_update: vertex.follows_update,
             usage: CheckUse { may_change, is_trusted: is_trusted && vertex.after_probe.is_none() },
             pending_refreshes: None,
             fence: vertex.semaphore_claim.as_ref().and_then(|claim| claim.fence),

@@ -6,6 +6,7 @@ pub mod action;
 pub mod change;
 pub mod content_hash;
 pub mod deploy;
+mod drain;
 pub mod exchange;
 pub mod handover;
 pub mod kinds;

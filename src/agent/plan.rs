@@ -127,6 +127,10 @@ pub async fn plan_graph(graph: &Graph, input: &PlanInput) -> Plan {
         if input.paused.contains(id) {
             drift.push_str(" (not while it is paused)");
         }
+        // Redaction does not know a generated password, and this file may be a copy of it.
+        if incoming[number].iter().any(|(from, _)| graph.vertices()[*from].id.kind.as_str() == "password") {
+            files.iter_mut().for_each(PlannedFile::conceal_if_private);
+        }
         if let Some(used) = input.values.get(id) {
             files.iter_mut().for_each(|file| file.explain_by(used));
         }

@@ -375,6 +375,7 @@ impl Agent {
         let places = places.chain(std::iter::repeat_with(|| REMOVAL_PLACE.to_owned()));
         let mut index = HostIndex::new(&graph, loaded.relations.into_iter().zip(places), &exchange);
         index.rules = loaded.rules;
+        self.control.drainer.follow_graph(&graph, &index, &exchange.health_entries, cause == GraphCause::FileRead);
         let part = loaded.part.as_ref().map(|part| part.cut_from(&graph));
         self.part = loaded.part.map(|part| part.summary);
         self.has_graph = true;

@@ -13,7 +13,7 @@ use mgmt_agent::handover::store::ApplyStore;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_fleet::deploy::session::SiteSession;
-use mgmt_fleet::deploy::{label, progress, release};
+use mgmt_fleet::deploy::{label, progress, redeploy, release};
 
 use crate::cli::args::{DeployArgs, DeployCommand, LabelArgs, OperatorArgs, VersionArgs};
 use crate::cli::console::StandardStreams;
@@ -45,7 +45,11 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
         DeployCommand::Continue(operator) => decide(operator, DeployDecision::Continue),
         DeployCommand::Abort { yes, operator } => progress::abort(operator, *yes, &console(OutputArgs::default())),
         DeployCommand::Rollback { number, version } => {
-            release::rollback(*number, &version.operator, &version.verification, &console(version.output))
+            redeploy::rollback(*number, &version.operator, &version.verification, &console(version.output))
+        }
+        DeployCommand::Restart { service, on, version } => {
+            let hosts = on.clone().unwrap_or_default();
+            redeploy::restart(service, hosts, &version.operator, &version.verification, &console(version.output))
         }
         DeployCommand::Relay(_) => unreachable!("the relay serves all commands, and is started before"),
         DeployCommand::Rescue { unit, program, host_dir } => {

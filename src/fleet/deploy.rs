@@ -2,6 +2,7 @@
 
 pub mod asking;
 mod checkout;
+mod draft;
 pub mod findings;
 pub mod history;
 pub mod keys;
@@ -13,6 +14,7 @@ mod older_members;
 mod outlook;
 pub mod plan;
 pub mod progress;
+pub mod redeploy;
 pub mod release;
 pub mod session;
 pub(crate) mod signing;

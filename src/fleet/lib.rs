@@ -11,7 +11,7 @@ pub mod enroll;
 pub mod login;
 pub mod options;
 mod parallel;
-mod patterns;
+pub mod patterns;
 pub mod plan_text;
 pub mod prune_dialog;
 pub mod reach;

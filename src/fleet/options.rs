@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use mgmt_agent::deploy::signed::manifest::StopAfter;
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::time::parse_seconds;
 use mgmt_site::host_choice::HostSelector;
@@ -98,8 +99,8 @@ const REACH: &str = "Mesh, site and keys";
 /// The way to an agent on another machine.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ViaArgs {
-    /// Reach the mesh over SSH to HOST or USER@HOST. Keys stay local [default: $MGMT_VIA, else the local agent,
-    /// else an enrolled host]
+    /// Reach the mesh over SSH to HOST or USER@HOST, or to the first of a comma-separated list that responds. Keys stay
+    /// local [default: $MGMT_VIA, else the local agent, else an enrolled host]
     #[arg(long, value_name = "HOST", help_heading = REACH)]
     pub via: Option<String>,
     /// The command that runs mgmt on the --via host [default: mgmt, with sudo if needed]
@@ -159,6 +160,12 @@ pub struct VerificationArgs {
     /// Choose the canary from HOSTS: names, patterns or labels
     #[arg(long, value_name = "HOSTS")]
     pub first: Option<HostSelector>,
+    /// Deploy to HOSTS first, or only to the `canary`, and then wait for `mgmt deploy continue`
+    #[arg(long, value_name = "HOSTS")]
+    pub stop_after: Option<StopAfter>,
+    /// Ignore the site's `stop_after`
+    #[arg(long, conflicts_with = "stop_after")]
+    pub no_stop: bool,
     /// Require each host to stay healthy for TIME [default: 2m for each group's canary, 15s for later hosts]
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     pub soak: Option<Duration>,

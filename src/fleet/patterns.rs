@@ -31,8 +31,16 @@ pub(crate) fn check_site(known: &KnownHosts, found: impl Iterator<Item = Option<
     report(known.review_site(&all), Exit::Graph)
 }
 
+/// Logs the notes, and returns the warnings and errors.
+pub fn log_notes(unmatched: Vec<UnmatchedPattern>) -> Vec<UnmatchedPattern> {
+    let (notes, others): (Vec<_>, _) = unmatched.into_iter().partition(|it| it.severity == Severity::Note);
+    notes.iter().for_each(|note| tracing::info!("note: {}", Escaped(&note.message)));
+    others
+}
+
 fn report(unmatched: Vec<UnmatchedPattern>, exit: Exit) -> Result<(), Failure> {
-    let (errors, warnings): (Vec<_>, _) = unmatched.into_iter().partition(|it| it.severity == Severity::Error);
+    let (errors, warnings): (Vec<_>, _) =
+        log_notes(unmatched).into_iter().partition(|it| it.severity == Severity::Error);
     warnings.iter().for_each(|warning| tracing::warn!("{}", Escaped(&warning.message)));
     let lines: Vec<_> = errors.iter().map(|error| Escaped(&error.message).to_string()).collect();
     if lines.is_empty() { Ok(()) } else { Err(Failure::new(exit, lines.join("\n"))) }

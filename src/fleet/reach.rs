@@ -126,11 +126,14 @@ impl AgentReach {
     }
 
     fn named(via: &ViaArgs, host_dir: &HostDirArgs) -> Self {
-        let Some(destination) = via.destination() else { return Self::Local(host_dir.clone()) };
-        let route =
-            RelayRoute::new(SshTarget { destination, port: None, options: None }, via.via_command.clone(), host_dir);
+        let Some(destinations) = via.destination() else { return Self::Local(host_dir.clone()) };
+        let route = |destination: &str| {
+            let target = SshTarget { destination: destination.to_owned(), port: None, options: None };
+            RelayRoute::new(target, via.via_command.clone(), host_dir)
+        };
+        let routes = destinations.split(',').map(str::trim).filter(|it| !it.is_empty()).map(route).collect();
         let password = SudoPassword::new(via.sudo_password_file.clone());
-        Self::Remote(Arc::new(RelayedAgent::new(vec![route], None, password)))
+        Self::Remote(Arc::new(RelayedAgent::new(routes, None, password)))
     }
 }
 

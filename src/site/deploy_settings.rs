@@ -9,13 +9,15 @@ use crate::document::{YamlNode, YamlValue};
 use crate::host_choice::difference_from_list;
 
 /// The keys below `deploy`.
-pub const DEPLOY_KEYS: [&str; 9] = ["site", "first", "soak", "limit", "failures", "reach", "checks", "undo", "agent"];
+pub const DEPLOY_KEYS: [&str; 10] =
+    ["site", "first", "stop_after", "soak", "limit", "failures", "reach", "checks", "undo", "agent"];
 
 /// What an author has set. `mgmt explain deploy` describes the fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeploySettings {
     pub site: Option<String>,
     pub first: Option<String>,
+    pub stop_after: Option<String>,
     pub soak: Option<Duration>,
     pub limit: Option<Duration>,
     pub failures: Option<usize>,
@@ -94,6 +96,7 @@ impl DeploySettings {
         match key {
             "site" => self.site = Some(text(node)?),
             "first" => self.first = Some(texts()?.join(",")),
+            "stop_after" => self.stop_after = Some(texts()?.join(",")),
             "soak" => self.soak = Some(parse_seconds(&text(node)?)?),
             "limit" => self.limit = Some(parse_seconds(&text(node)?)?),
             "failures" => self.failures = Some(text(node)?.parse().map_err(|_| "expected a number of hosts")?),
@@ -109,7 +112,9 @@ impl DeploySettings {
 /// Warns of each choice of hosts that would mean something else on a resource.
 fn ambiguous_lists(deploy: YamlNode<'_>) -> impl Iterator<Item = GraphProblem> {
     let checks = deploy.get("checks").into_iter().flat_map(|checks| each(checks, Ok)).flatten();
-    let lists = checks.map(|check| ("checks: hosts", check.get("hosts"))).chain([("first", deploy.get("first"))]);
+    let lists = checks
+        .map(|check| ("checks: hosts", check.get("hosts")))
+        .chain(["first", "stop_after"].map(|key| (key, deploy.get(key))));
     lists.filter_map(|(key, list)| {
         let (difference, remedy) = difference_from_list(&each(list?, text).ok()?)?;
         Some(GraphProblem::warning(list?.place(), "deploy", format!("{key}: {difference}")).hint(remedy))

@@ -364,6 +364,14 @@ fn the_fourth_release_is_upgraded_under_load_between_deploys() {
     upgrade_between_deploys(&RELEASE_4);
 }
 
+/// The current program refuses what the older host `p4` could not read.
+fn expect_no_planned_stop_or_restart(anna: &SiteOperator) {
+    let upgraded = SiteOperator { via: old(anna.via.clone()), ..anna.clone() };
+    for command in ["deploy site --stop-after canary", "deploy restart nginx"] {
+        upgraded.run(command).shows(76, &["nothing was changed", "not responding on p4."]);
+    }
+}
+
 fn upgrade_between_deploys(release: &EarlierRelease) {
     let (mut field, mut anna) = site_of_release(&release.program());
     wait_for_level(&mut field, release.level);
@@ -400,6 +408,7 @@ fn upgrade_between_deploys(release: &EarlierRelease) {
             restart(&mut field, host, &current);
         }
         assert_eq!(offers_short_soak(&anna), release.version >= VERSION_0_3, "p4 must be able to read the version");
+        expect_no_planned_stop_or_restart(&anna);
         // One attached host holds the level back.
         delay_for(2 * RISE_DELAY / *TIMER_DIVISOR);
         wait_for_level(&mut field, release.level);

@@ -1,6 +1,7 @@
 //! Follows the tutorial, the README and the how-tos on real hosts: saves their files, runs their commands, and compares
 //! the output with the page. [`page`] describes how such a page is written.
 
+mod load_balancer;
 mod page;
 mod reader;
 

@@ -17,6 +17,7 @@ mod pruning;
 mod questions;
 mod script_kinds;
 mod seeds;
+mod serving;
 mod signers;
 mod simulated_disk;
 mod simulated_host;

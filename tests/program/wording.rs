@@ -129,7 +129,7 @@ fn a_resource_after_a_failed_one_is_blocked() {
     directory.mgmt(["apply", "g.yaml"]).shows(1, &["1 failed, 1 blocked"]);
     let agent = directory.agent(["run", "g.yaml"]);
     agent.wait_for_log("not converged after", 1);
-    directory.mgmt(["status"]).shows(0, &["1 failed, 1 blocked", "  blocked      noop[a], depends on exec[a]"]);
+    directory.mgmt(["status"]).shows(0, &["1 blocked, 1 failed", "  blocked      noop[a], depends on exec[a]"]);
     assert_eq!(json(&directory.mgmt(["status", "--json"]).out)["counts"]["held back"], 1);
     directory.mgmt(["pause", "a"]).shows(1, &["did you mean 'exec[a]' or 'noop[a]'?"]);
 }

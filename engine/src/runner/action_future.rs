@@ -15,12 +15,13 @@ use crate::schedule::{ActionKind, ScheduledAction};
 /// Creates the future that runs a job.
 pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<ActionResult> {
     let ActionJob { action, resource, repair, stop, lease, timeout } = job;
-    let ScheduledAction { cause, fence, is_unfinished, rank, reverted_drift_age, .. } = action;
+    let ScheduledAction { cause, fence, is_unfinished, rank, reverted_drift_age, follows_update, .. } = action;
     let context = move || ApplyContext {
         cause,
         is_unfinished,
         rank,
         reverted_drift_age,
+        follows_update,
         stop: stop.unwrap_or_else(StopSignal::never),
         fence,
         lease,

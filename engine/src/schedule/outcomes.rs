@@ -348,6 +348,7 @@ impl Schedule {
     fn note_ok(&mut self, slot: u32) {
         let vertex = &mut self.vertices[slot as usize];
         vertex.only_restores |= !vertex.owes_refresh();
+        vertex.follows_update &= vertex.owes_refresh();
     }
 
     /// After a change: refreshes the successors behind notify edges, and checks failed and observing ones again.

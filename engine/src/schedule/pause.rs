@@ -23,6 +23,11 @@ impl Schedule {
             return;
         }
         self.paused = paused;
+        if !self.paused.everything && std::mem::take(&mut self.is_loaded_while_paused) {
+            for slot in self.checkpoints.clone() {
+                self.raise(self.ticket_of(slot), Cause::Reload, now);
+            }
+        }
         for slot in self.slots.clone() {
             let vertex = &mut self.vertices[slot as usize];
             if self.paused.contains(&vertex.id) {
@@ -84,8 +89,10 @@ impl Schedule {
         for slot in self.slots.clone() {
             if selects(&self.vertices[slot as usize].id) {
                 let revision = self.next_revision();
-                self.vertices[slot as usize].reverted_drift = None;
-                self.vertices[slot as usize].request_refresh(revision);
+                let vertex = &mut self.vertices[slot as usize];
+                vertex.reverted_drift = None;
+                vertex.follows_update = false;
+                vertex.request_refresh(revision);
                 self.update_pending_refresh(slot);
                 self.update_vertex(slot, now);
             }

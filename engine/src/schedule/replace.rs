@@ -48,13 +48,19 @@ impl Schedule {
                     }
                     old_slots[*number]
                 }
-                VertexDiff::Added => self.add_vertex(vertex, cause, stored_refreshes.contains(&vertex.id), now),
+                VertexDiff::Added => {
+                    let slot = self.add_vertex(vertex, cause, stored_refreshes.contains(&vertex.id), now);
+                    self.vertices[slot as usize].follows_update = !recheck_failed;
+                    slot
+                }
                 VertexDiff::Replaced(number) => {
                     let replaced = old_slots[*number];
                     let refresh_pending =
                         self.vertices[replaced as usize].owes_refresh() || stored_refreshes.contains(&vertex.id);
                     let slot = self.add_vertex(vertex, cause, refresh_pending, now);
                     self.vertices[slot as usize].may_have_changed = self.vertices[replaced as usize].may_have_changed;
+                    self.vertices[slot as usize].follows_update =
+                        !recheck_failed && self.vertices[replaced as usize].has_only_updates();
                     slot
                 }
             })
@@ -62,8 +68,10 @@ impl Schedule {
         let still_running = self.remove_vertices(difference.removed_vertices.iter().map(|number| old_slots[*number]));
         self.slots = slots;
         self.link_replacements(graph);
+        self.checkpoints = graph.lists().checkpoints.iter().map(|number| self.slots[*number]).collect();
         if recheck_failed {
-            self.reopen_checkpoints(graph, now);
+            self.is_loaded_while_paused = self.paused.everything;
+            self.reopen_checkpoints(now);
         }
         self.replace_edges(graph);
         self.find_packages(graph);
@@ -99,6 +107,7 @@ impl Schedule {
             (new.package_rank, new.creation_turn) = (old.package_rank, old.creation_turn);
             (new.successors_may_run, new.may_have_changed) = (old.successors_may_run, old.may_have_changed);
             new.rank = old.rank;
+            new.follows_update = old.has_only_updates();
             *old = new;
             self.postpone_inherited_refresh(*slot);
             self.update_successors(*slot, now);
@@ -138,10 +147,10 @@ impl Schedule {
     }
 
     /// Starts the ordered lists over, so that the vertices of a new graph run in their order.
-    fn reopen_checkpoints(&mut self, graph: &Graph, now: Moment) {
-        for number in &graph.lists().checkpoints {
+    fn reopen_checkpoints(&mut self, now: Moment) {
+        for slot in self.checkpoints.clone() {
             let revision = self.next_revision();
-            let checkpoint = &mut self.vertices[self.slots[*number] as usize];
+            let checkpoint = &mut self.vertices[slot as usize];
             if checkpoint.was_ok() {
                 checkpoint.raise(revision, Cause::Reload, now);
                 checkpoint.successors_may_run = false;
@@ -155,7 +164,8 @@ impl Schedule {
         if graph.lists().checkpoints.contains(&edge.to) {
             vertex(edge.from).was_ok() || !vertex(edge.from).has_succeeded()
         } else {
-            !edge.in_list || !(vertex(edge.to).was_ok() || vertex(edge.to).has_succeeded())
+            let is_new = !vertex(edge.to).was_ok() && !vertex(edge.to).has_succeeded();
+            !edge.in_list || is_new || graph.lists().copiers.contains(&edge.to)
         }
     }
 

@@ -1,6 +1,6 @@
 //! The state of each vertex as seen from outside, and what it waits for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::collections::{HashMap, HashSet};
 
 use super::vertex::{ActionKind, CheckSummary};
@@ -50,6 +50,21 @@ impl Schedule {
                 && vertex.pause.is_none()
                 && vertex.deferral_reason() == Some(Reason::NotReady)
         })
+    }
+
+    /// Whether one of these vertices has work to do, or is not OK.
+    pub fn is_any_pending(&self, ids: &BTreeSet<Id>) -> bool {
+        let mut vertices = self.slots.iter().map(|slot| &self.vertices[*slot as usize]);
+        vertices.any(|vertex| (!vertex.is_clean() || vertex.owes_refresh()) && ids.contains(&vertex.id))
+    }
+
+    /// Whether an update of the graph is still being applied. The vertices in `waiting` wait for the answer, so their
+    /// work does not count.
+    pub fn is_following_update(&self, waiting: &BTreeSet<Id>) -> bool {
+        let vertices = self.slots.iter().map(|slot| &self.vertices[*slot as usize]);
+        let mut others = vertices.filter(|vertex| !waiting.contains(&vertex.id));
+        others.clone().any(|vertex| vertex.follows_update && !vertex.has_failed())
+            && others.any(ScheduledVertex::will_finish)
     }
 
     fn is_behind(&self, id: &Id, selects: impl Fn(&ScheduledVertex) -> bool) -> bool {

@@ -38,6 +38,8 @@ pub(crate) struct Notification {
     pub(crate) only_restores: bool,
     /// See [`ScheduledVertex::reverted_drift`].
     pub(crate) reverted_drift: Option<Moment>,
+    /// See [`ScheduledVertex::follows_update`].
+    pub(crate) follows_update: bool,
 }
 
 /// Identifies one request for cluster semaphores.
@@ -142,6 +144,8 @@ pub(crate) struct ScheduledVertex {
     /// Whether it has been right with these parameters, and nothing new has come since: no drift with a moving target,
     /// and no refresh but from other restorations. Its next change then only restores that state.
     pub(crate) only_restores: bool,
+    /// Whether all its pending work comes from [updates](crate::runner::Engine::update) of the graph.
+    pub(crate) follows_update: bool,
     /// Whether its last check found [`RepairTarget::FixedFile`].
     pub(crate) repairs_file: bool,
     /// If nothing but short-lived, reverted drift in files asked for its refresh: when the earliest drift began.
@@ -239,6 +243,7 @@ impl ScheduledVertex {
             repair_chain: None,
             refresh_chain: None,
             only_restores: false,
+            follows_update: false,
             repairs_file: false,
             reverted_drift: None,
             rank: 0,
@@ -348,9 +353,16 @@ impl ScheduledVertex {
         }
     }
 
-    /// Whether it is applying the graph, not repairing drift, and will finish without help from outside.
+    /// Whether it is applying the graph, not repairing drift, and will finish without help from outside. Any check
+    /// counts, because the echo of a vertex's own change looks like drift, and holds up its successors for a moment.
     pub(crate) fn advances_graph(&self) -> bool {
-        let will_finish = match self.phase {
+        let is_checking = matches!(self.phase, Phase::Queued(ActionKind::Check) | Phase::Running(ActionKind::Check, _));
+        is_checking || (self.will_finish() && matches!(self.cause, Cause::First | Cause::Reload | Cause::Refresh))
+    }
+
+    /// Whether it is at work, and needs no help from outside.
+    pub(crate) fn will_finish(&self) -> bool {
+        match self.phase {
             Phase::Idle | Phase::AwaitingWatch => false,
             Phase::Delayed(_) => self.attempts > 0 && self.meta.retry.is_some(),
             // Only the wait for a condition has a timeout.
@@ -358,8 +370,7 @@ impl ScheduledVertex {
             Phase::AwaitingClusterSemaphores => self.fault.is_none(),
             Phase::AwaitingLocalSemaphores | Phase::AwaitingProgram | Phase::AwaitingPackages => true,
             Phase::Queued(_) | Phase::Running(..) => true,
-        };
-        will_finish && matches!(self.cause, Cause::First | Cause::Reload | Cause::Refresh)
+        }
     }
 
     /// Records that something may have changed.
@@ -410,21 +421,27 @@ impl ScheduledVertex {
         } else {
             None
         };
-        Notification { chain, only_restores: self.only_restores, reverted_drift }
+        Notification { chain, only_restores: self.only_restores, reverted_drift, follows_update: self.follows_update }
     }
 
     /// Records the origin of a notification. Returns whether the notification causes a refresh.
     pub(crate) fn accept_notification(&mut self, notification: Notification) -> bool {
-        let Notification { chain, only_restores, reverted_drift } = notification;
+        let Notification { chain, only_restores, reverted_drift, follows_update } = notification;
         if only_restores && self.traits.ignores_restorations {
             return false;
         }
         // `None` is the smallest value, so any other reason for the refresh prevails.
         self.reverted_drift =
             if self.owes_refresh() { self.reverted_drift.min(reverted_drift) } else { reverted_drift };
+        self.follows_update = follows_update && self.has_only_updates();
         self.only_restores &= only_restores;
         self.refresh_chain = chain;
         true
+    }
+
+    /// Whether it has no work from a loaded graph or from a request.
+    pub(crate) const fn has_only_updates(&self) -> bool {
+        self.only_restores || self.follows_update
     }
 
     /// Records that a predecessor changed, over a notify edge.

@@ -159,7 +159,7 @@ impl ScriptRun {
         };
         let checkpoints = named("end");
         let handlers = named("handler").into_iter().filter_map(|it| Some((it, *checkpoints.last()?))).collect();
-        graph.set_lists(OrderedLists { checkpoints, handlers });
+        graph.set_lists(OrderedLists { checkpoints, handlers, copiers: named("copy") });
         let difference = diff_graphs(&self.graph, &graph);
         let ids = |graph: &Graph| Vec::from_iter(graph.vertices().iter().map(|vertex| vertex.id.clone()));
         let has_same_shape = ids(&graph) == ids(&self.graph) && graph.all_edges().eq(self.graph.all_edges());
@@ -196,7 +196,7 @@ impl ScriptRun {
 
     fn pause(&mut self, names: &str) {
         let ids = names.split(' ').map(|name| Id::new("v", name)).collect();
-        self.schedule.set_paused(PausedVertices { everything: false, ids }, self.now);
+        self.schedule.set_paused(PausedVertices { everything: names == "*", ids }, self.now);
     }
 
     /// Accepts the failures of a vertex. Without one, hands them to a new schedule.

@@ -11,6 +11,7 @@ pub mod mounts;
 pub mod open_writers;
 pub mod programs;
 pub mod removals;
+pub mod restarts;
 pub mod restore_point;
 pub mod secret_edits;
 pub mod undo;
@@ -42,6 +43,7 @@ pub struct Safeguards {
     pub inherited: inherited::SharedInheritance,
     pub open_writers: open_writers::OpenWriters,
     pub programs: programs::YieldedPrograms,
+    pub restarts: restarts::ServiceRestarts,
     /// The gate that keeps a graph from installing the source files of its successor.
     pub site_sources: std::sync::OnceLock<std::sync::Arc<dyn mgmt_engine::gate::Gate>>,
     /// The last gate of every resource, by which the ledger learns who makes a thing.
@@ -67,6 +69,7 @@ impl Safeguards {
             inherited: inherited::SharedInheritance::default(),
             open_writers: open_writers::OpenWriters::default(),
             programs: programs::YieldedPrograms::new(machine),
+            restarts: restarts::ServiceRestarts::default(),
             site_sources: std::sync::OnceLock::new(),
             creation_probe: std::sync::OnceLock::new(),
             waiters: waiters::GateWaiters::default(),

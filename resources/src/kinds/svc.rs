@@ -51,6 +51,16 @@ use crate::traits::{KindTraits, Subject};
 pub use crate::kinds::common::socket_ports::listeners::parse_listener;
 pub use crate::kinds::common::unit_settings::environment_files_in;
 
+/// How a plan describes a refresh.
+pub const PLANNED_RESTART: &str = "would be restarted";
+const PLANNED_RELOAD: &str = "would be reloaded";
+const PLANNED_REFRESHCMD: &str = "would run its refreshcmd";
+
+/// Whether a plan's description of a change says that the service keeps running.
+pub fn is_planned_reload(description: &str) -> bool {
+    [PLANNED_RELOAD, PLANNED_REFRESHCMD].contains(&description)
+}
+
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "svc",
@@ -239,9 +249,9 @@ impl Resource for Svc {
 
     fn traits(&self) -> ResourceTraits {
         let planned_refresh = (self.desired.state != Some(RunState::Stopped)).then_some(match self.on_refresh {
-            Some(RefreshAction::Reload) => "would be reloaded",
-            Some(RefreshAction::Restart) => "would be restarted",
-            None if self.refreshcmd.is_some() => "would run its refreshcmd",
+            Some(RefreshAction::Reload) => PLANNED_RELOAD,
+            Some(RefreshAction::Restart) => PLANNED_RESTART,
+            None if self.refreshcmd.is_some() => PLANNED_REFRESHCMD,
             None => "would be reloaded or restarted",
         });
         ResourceTraits {
@@ -306,6 +316,10 @@ impl Svc {
         if self.session { self.host.systemd.session() } else { self.host.systemd.system() }
     }
 
+    fn exclusive_name(&self) -> String {
+        name::exclusive_name(&self.unit, self.session)
+    }
+
     fn may_change(&self) -> bool {
         self.session || rights::is_root()
     }
@@ -341,8 +355,19 @@ impl Svc {
     async fn describe_refresh(&self, context: &CheckContext) -> Result<Option<String>, Fault> {
         let planned = &context.planned_effects;
         let unit = self.manager().read_unit(&self.unit).await?;
+        // An effect on a directory above, as that of a command, says nothing about a file.
+        let is_written = |path: &PathBuf| {
+            planned.effect_on(path).is_some_and(|(changed, ..)| changed == path) || planned.effect_below(path).is_some()
+        };
         if unit.load != LoadState::Loaded {
-            return Ok(None);
+            let may_come = planned.package().is_some() || self.files.unit_paths.iter().any(is_written);
+            return Ok(match unit.load {
+                LoadState::Missing if !may_come => {
+                    Some(format!("would be refreshed only if it exists by then: there is no unit {}", self.unit))
+                }
+                LoadState::Masked if !may_come => Some("would not be refreshed: it is masked".to_owned()),
+                _ => None,
+            });
         }
         if matches!(unit.active, ActiveState::Inactive | ActiveState::Failed) {
             // An earlier package may start it.
@@ -358,15 +383,11 @@ impl Svc {
         if self.on_refresh.is_some() || self.refreshcmd.is_some() {
             return Ok(None);
         }
-        // An effect on a directory above, as that of a command, says nothing about these files.
-        let is_written = |path: &PathBuf| {
-            planned.effect_on(path).is_some_and(|(changed, ..)| changed == path) || planned.effect_below(path).is_some()
-        };
         let environment: Vec<_> = self.files.settings().environment_files().collect();
         let needs_restart =
             self.files.unit_paths.iter().chain(&self.files.drop_ins).chain(&environment).any(is_written);
         let is_reloaded = !needs_restart && !unit.needs_reload && self.reload_suffices(&unit).await?;
-        Ok(Some(if is_reloaded { "would be reloaded" } else { "would be restarted" }.to_owned()))
+        Ok(Some(if is_reloaded { PLANNED_RELOAD } else { PLANNED_RESTART }.to_owned()))
     }
 
     /// Follows a unit that is only refreshed. If it cannot be read, a later refresh just restarts it.
@@ -675,15 +696,17 @@ fn relations(unit: &str, session: bool, files: &UnitFiles, desired: &DesiredUnit
         // A package ships the template but not its instances.
         wants.extend(name::template_name(unit).map(DependencyKey::Unit));
     }
-    let label = if session { "the session's unit" } else { "the unit" };
     let kept = ["state", "startup"].into_iter().zip(desired.words()).filter_map(|(name, value)| {
-        Some(KeptState { property: format!("the {name} of {label} {}", files.own_name), value: value? })
+        Some(KeptState {
+            property: format!("the {name} of {}", name::exclusive_name(&files.own_name, session)),
+            value: value?,
+        })
     });
     // A unit that has to be enabled keeps its file, and may wait for the removal of its mask.
     let is_retired = desired.state == Some(RunState::Stopped) && desired.startup != Some(StartupState::Enabled);
     ResourceRelations {
         teardown: is_retired.then(|| Teardown::releasing(files.settings().in_use())),
-        exclusive_name: Some(format!("{label} {unit}")),
+        exclusive_name: Some(name::exclusive_name(unit, session)),
         keeps: kept.collect(),
         // systemd refuses to start a socket while its service runs, and a socket starts its stopped service again.
         provides: name::triggered_service(unit).filter(|_| !session).map(DependencyKey::Unit).into_iter().collect(),

@@ -12,7 +12,7 @@ use mgmt_site::host_choice::review::SitePatterns;
 use mgmt_site::host_choice::{HostLabels, HostSelector};
 
 use super::files::blobs::BlobPart;
-use super::records::{HostPermit, HostReport, LoginState, LoginTerms, Rollout, Unverified};
+use super::records::{HostPermit, HostReport, HostService, LoginState, LoginTerms, Rollout, Unverified};
 use super::signed::command::{OperatorAction, OperatorCommand, SharedChanges};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
@@ -276,6 +276,9 @@ pub struct SiteHost {
     pub is_master: bool,
     /// How long it has been silent, if the leader knows.
     pub silent_ms: Option<u64>,
+    /// Empty from an agent up to 0.3.0.
+    #[serde(default)]
+    pub service: HostService,
 }
 
 /// What would happen to a resource.
@@ -381,6 +384,12 @@ pub struct HostPlan {
     /// The first people who would gain a right, each with those rights.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gains_access: Vec<String>,
+    /// See [`OfferReport::interrupts`](super::records::OfferReport::interrupts).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub interrupts: BTreeSet<String>,
+    /// Whether the host takes part in the version's rolling restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restarts: bool,
     /// For the host's own verification and rollback.
     #[serde(skip)]
     pub access: AccessEffects,

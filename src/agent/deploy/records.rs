@@ -5,7 +5,8 @@
 //! 1. The leader stores the manifest and a new [`Rollout`].
 //! 2. Each host fetches the version's files, plans them, and says so in its [`HostReport`].
 //! 3. The leader issues a [`HostPermit`] to the canary. When the canary has finished, the leader issues permits to the
-//!    next [waves](DeployWave), a few hosts at a time.
+//!    next [waves](DeployWave), a few hosts at a time. It keeps one host serving in each map of `while_healthy` entries,
+//!    and waits for an operator where the manifest says so.
 //! 4. A host with a permit applies the version, and then verifies it: the host must stay healthy for the *soak* time.
 //!    If verification fails, the host rolls itself back. [`HostStage`] lists these stages.
 //! 5. When more hosts have failed than the manifest allows, the leader stops the rollout. By default, one failure is
@@ -111,6 +112,29 @@ pub struct Rollout {
     /// Empty if an older release of mgmt forwarded the version, or has been the leader since.
     #[serde(default, skip_serializing_if = "LoginTerms::is_empty")]
     pub logins: LoginTerms,
+    /// `None` until the rollout reaches the manifest's `stop_after`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned_stop: Option<PlannedStop>,
+    /// The hosts before which the rollout has stopped, because each was the last one serving. They may go once an
+    /// operator continues.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub last_serving: BTreeSet<String>,
+}
+
+impl Rollout {
+    /// Whether the rollout is in progress, but issues no permit until an operator runs `mgmt deploy continue`.
+    pub fn awaits_operator(&self) -> bool {
+        self.state == RolloutState::InProgress && self.planned_stop == Some(PlannedStop::Reached)
+    }
+}
+
+/// A rollout's progress past the manifest's `stop_after`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PlannedStop {
+    Reached,
+    /// An operator has continued the rollout.
+    Passed,
 }
 
 /// How `mgmt deploy` tests that the operator can still log in with SSH after the change.
@@ -195,6 +219,9 @@ pub struct OfferReport {
     pub group: String,
     /// Why the host is waiting, or the [`RollbackReason`].
     pub why: String,
+    /// The maps that announce a service which the version would stop or restart. 0.3.0 omits this.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub interrupts: BTreeSet<String>,
     #[serde(flatten)]
     pub unverified: Unverified,
     #[serde(flatten)]
@@ -210,6 +237,7 @@ impl OfferReport {
             changes: 0,
             group: String::new(),
             why: mgmt_mesh::messages::printable(why),
+            interrupts: BTreeSet::new(),
             unverified: Unverified::default(),
             notes: VerificationNotes::default(),
         }
@@ -232,6 +260,24 @@ pub struct HostReport {
     /// The host's version of mgmt. Releases before 0.3.0 omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<[u64; 3]>,
+    /// The maps in which the host's graph declares an entry with `while_healthy`. 0.3.0 omits this.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub announces: BTreeSet<String>,
+}
+
+/// The state of a host's `while_healthy` entries, by the names of their maps.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostService {
+    /// The entries that exist.
+    pub serving: BTreeSet<String>,
+    /// The entries that the host declares, but that do not exist.
+    pub withdrawn: BTreeSet<String>,
+}
+
+impl HostService {
+    pub fn is_out_of_service(&self) -> bool {
+        !self.withdrawn.is_empty()
+    }
 }
 
 impl HostReport {
@@ -259,6 +305,8 @@ pub struct StoredHost {
     peer: PeerId,
     report: ValueBytes,
     permit: Option<ValueBytes>,
+    /// The maps in which it has an entry with a lease.
+    serving: BTreeSet<String>,
 }
 
 impl StoredHost {
@@ -268,6 +316,11 @@ impl StoredHost {
         // A replacement host must not inherit the progress of an earlier host with the same name.
         let is_own = report.member.as_ref().is_none_or(|(author, _)| *author == self.peer.to_string());
         Some(if is_own { report } else { HostReport { runs: None, offer: None, program: None, ..report } })
+    }
+
+    /// `report` is the host's own.
+    pub fn service(&self, report: &HostReport) -> HostService {
+        HostService { serving: self.serving.clone(), withdrawn: &report.announces - &self.serving }
     }
 
     /// The last permit that the host got.
@@ -385,9 +438,21 @@ impl<'k> SiteRecords<'k> {
     /// that never return.
     pub fn hosts(self) -> Vec<StoredHost> {
         let [mut reports, mut permits] = ["h", "go"].map(|kind| self.all(kind, DEPLOY_RECORD_BYTES_MAX));
+        let mut serving = BTreeMap::<_, BTreeSet<_>>::new();
+        for (key, _) in self.keyspace.prefix(Space::Maps.prefix()).filter(|(_, entry)| entry.lease.is_some()) {
+            if let Some((map, host)) = key.as_str()[Space::Maps.prefix().len()..].split_once('/') {
+                serving.entry(host).or_default().insert(map.to_owned());
+            }
+        }
         let stored = |(name, peer, _): (&HostName, PeerId, _)| {
             let (report, permit) = (reports.remove(name.as_str())?, permits.remove(name.as_str()));
-            Some(StoredHost { name: name.clone(), peer, report, permit })
+            Some(StoredHost {
+                name: name.clone(),
+                peer,
+                report,
+                permit,
+                serving: serving.remove(name.as_str()).unwrap_or_default(),
+            })
         };
         self.keyspace.hosts().filter_map(stored).collect()
     }

@@ -73,8 +73,11 @@ change.
 With `while_healthy`, mgmt withdraws (deletes) this host's map entry within 15 seconds if the host becomes unreachable
 or one of the resource's dependencies fails. mgmt restores the entry when the host or dependency recovers. If the entry
 depends on a `wait` resource, mgmt withdraws it when that resource's test fails, without waiting for its `timeout`.
-Entries are also withdrawn before a `reboot` resource reboots the host. Entries stay in place when the mesh elects a new
-leader or loses quorum, and when the agent restarts within 10 seconds.
+Entries stay in place when the mesh elects a new leader or loses quorum, and when the agent restarts within 10 seconds.
+
+mgmt also drains the host before it reboots it, or stops or restarts a service that the entry depends on: it withdraws
+the entry, waits up to 20 seconds for the collecting hosts to apply that, and allows 5 seconds for open requests. A
+restart is not drained if only collected values caused it, or if no other host has an entry in the map.
 
 `kv` requires a mesh. The resource and its dependents wait until the host has joined the mesh. Without a quorum, writes
 fail, and are retried as soon as the quorum returns.",
@@ -151,7 +154,7 @@ impl Resource for KvResource {
         let node = match self.store.mesh_handle.current_member() {
             Ok(Some(node)) => node,
             _ if is_plan => {
-                let why = "only a running agent can read the mesh's store; without an agent, `kv` fails";
+                let why = "this plan cannot read the mesh's store. Only a running agent can apply `kv`";
                 return Ok(CheckResult::Unknown(why.to_owned()));
             }
             Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
@@ -165,6 +168,7 @@ impl Resource for KvResource {
                 Withdrawal::Failure => Err(Fault::new(format!("withdrawn while {}", withdrawal.reason()))),
                 // A slow start is no failure, which a trial would count.
                 Withdrawal::UnmetCondition => Ok(CheckResult::not_ready("its `wait` dependencies to pass")),
+                Withdrawal::Drain => Ok(CheckResult::not_ready("its service to restart")),
                 // A host that is not right would give up its reboot.
                 Withdrawal::Reboot => Ok(CheckResult::Converged),
             };

@@ -19,11 +19,12 @@ use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use crate::service::unfinished::{UnfinishedFile, edited_failures};
 
 /// Whether a running agent knows better than a check that this resource is OK, as long as it is unchanged. The agent
-/// does not run a command again, keeps testing a condition, and alone can read the mesh's store.
+/// does not run a command or send a message again, keeps testing a condition, and alone can read the mesh's store.
 pub fn takes_agents_answer(graph: &Graph, vertex: &Vertex) -> bool {
     is_command(graph, &vertex.id)
         || vertex.resource.traits().check_effect == CheckEffect::Observes
         || subject_of(&vertex.id) == Subject::MeshKey
+        || vertex.id.kind.as_str() == "msg"
 }
 
 /// Equal in the agent and in another process if the resource is unchanged.

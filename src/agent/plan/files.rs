@@ -82,6 +82,13 @@ impl PlannedFile {
         has_news.then_some(own).into_iter().chain(members.into_iter().map(member)).collect()
     }
 
+    /// Hides a private file like one with secrets.
+    pub(super) fn conceal_if_private(&mut self) {
+        if self.hidden == Some(HiddenBecause::Private) {
+            self.hidden = Some(HiddenBecause::Sensitive);
+        }
+    }
+
     /// Whether there is nothing at its path now.
     pub(super) fn is_new(&self) -> bool {
         self.change.as_ref().is_some_and(|change| change.before.is_none())

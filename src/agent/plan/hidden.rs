@@ -23,7 +23,7 @@ pub(super) enum HiddenBecause {
 
 impl HiddenBecause {
     pub(super) fn of(vertex: &Vertex, change: &ContentChange) -> Option<Self> {
-        if vertex.meta.sensitive {
+        if vertex.meta.sensitive || replaces_with_secret(change) {
             Some(Self::Sensitive)
         } else if is_removal(&vertex.resource) {
             Some(Self::Pruned)
@@ -40,6 +40,18 @@ impl HiddenBecause {
             Self::Remote => Some("contents not sent: they may be private"),
         }
     }
+}
+
+/// Whether a known secret is in the lines that take the place of others. Those may hold its predecessor, which
+/// redaction does not know.
+fn replaces_with_secret(change: &ContentChange) -> bool {
+    let Some((before, after)) = change.before.as_deref().zip(change.after.as_deref()) else { return false };
+    let has_secret = |text: &[u8]| str::from_utf8(text).is_ok_and(|text| blank_secrets(text) != text);
+    if !has_secret(after) {
+        return false;
+    }
+    let lines = ChangedLines::between(before, after);
+    !lines.removed.is_empty() && lines.added.into_iter().any(has_secret)
 }
 
 /// The lines that a change removes and adds. Binary contents have none.
@@ -145,6 +157,18 @@ mod tests {
         for (before, after, reason, expected) in cases {
             assert_eq!(summary(before, after, reason, false).as_deref(), expected, "{before:?} to {after:?}");
         }
+    }
+
+    #[test]
+    fn a_line_that_a_secret_replaces_may_hold_an_old_secret() {
+        mgmt_engine::redaction::add_secret("n3w-passw0rd");
+        let change = |before: &str, after: &str| ContentChange {
+            before: Some(before.into()),
+            after: Some(after.into()),
+            hidden: false,
+        };
+        assert!(replaces_with_secret(&change("pw=0ld\n", "pw=n3w-passw0rd\n")));
+        assert!(!replaces_with_secret(&change("pw=n3w-passw0rd\nport=1\n", "pw=n3w-passw0rd\nport=2\n")));
     }
 
     #[test]

@@ -63,6 +63,7 @@ pub(crate) struct AgentControlHandler {
     /// How the present graph is read.
     pub(crate) options: Mutex<AssembleOptions>,
     pub(crate) deploys: HostDeploys,
+    pub(crate) drainer: Arc<crate::drain::Drainer>,
     pub(crate) pruner: crate::prune::Pruner,
     /// Whether an edit with removals waits for the site's files to stop changing.
     pub(crate) awaits_quiet_site: Mutex<bool>,
@@ -290,6 +291,10 @@ impl StatusProvider for AgentControlHandler {
     fn convergence(&self) -> HostConvergence {
         let (quiet_time, converged) = self.engine.convergence();
         HostConvergence { converged, quiet_ms: quiet_time.and_then(|time| u64::try_from(time.as_millis()).ok()) }
+    }
+
+    fn is_following_mesh(&self) -> bool {
+        self.drainer.is_following_mesh()
     }
 
     fn events(&self) -> &Arc<EventHistory> {

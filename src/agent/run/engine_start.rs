@@ -70,6 +70,7 @@ pub(super) fn start_engine(
     Ok(Arc::new(AgentControlHandler {
         mesh,
         pauses: AgentPauses::new(pauses, Arc::clone(&engine), Arc::clone(&records)),
+        drainer: crate::drain::Drainer::install(host, &engine),
         engine,
         records,
         graph_started: Mutex::new(Clock::wall()),

@@ -225,7 +225,7 @@ mod tests {
         });
         expect_test::expect![[r#"
             missing | would change: missing | missing: created (first check, took 3.1 ms)
-            content differs | would change: content differs | content differs: content replaced, 8 bytes (new graph, took 3.1 ms)
+            content differs | would change: content differs | content differs: content replaced, 8 bytes (new graph or input, took 3.1 ms)
             is stopped | would change: is stopped | is stopped: started (notified, took 3.1 ms)
             is old | would change: is old | is old: renewed (timer, took 3.1 ms)
             has to run | would run | ran: exit 0 after 3.0 ms

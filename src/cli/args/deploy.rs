@@ -22,6 +22,8 @@ use crate::cli::print::OutputArgs;
     mgmt deploy site/ --plan        # dry run on all hosts\n  \
     mgmt deploy site/ -m 'Enable TLS'\n  \
     mgmt deploy site/ --first web1  # choose the canary\n  \
+    mgmt deploy site/ --stop-after stage=staging\n  \
+    mgmt deploy restart shop        # rolling restart\n  \
     mgmt deploy rollback 2          # redeploy version 2")]
 pub struct DeployArgs {
     /// The command to run.
@@ -114,7 +116,7 @@ pub enum DeployCommand {
     },
     /// Stop the rollout, so that no more hosts apply the newest version
     Stop(OperatorArgs),
-    /// Resume a stopped deploy, skipping the hosts that failed
+    /// Resume a waiting or stopped deploy, skipping the hosts that failed
     Continue(OperatorArgs),
     /// Abort the latest deploy, and roll hosts back from all incomplete deploys
     #[command(visible_alias = "back")]
@@ -132,6 +134,19 @@ pub enum DeployCommand {
     Rollback {
         /// The version to redeploy, from `mgmt deploy list`
         number: u64,
+        #[command(flatten)]
+        version: Box<VersionArgs>,
+    },
+    /// Restart a service in batches, with draining and health checks
+    #[command(after_help = "Examples:\n  \
+        mgmt deploy restart shop --plan  # show which hosts would restart it\n  \
+        mgmt deploy restart shop --on role=web")]
+    Restart {
+        /// The name of an `svc` resource in the deployed site
+        service: String,
+        /// Limit to these hosts: names, patterns such as 'web*', or labels [default: all that manage the service]
+        #[arg(long, value_name = "HOSTS")]
+        on: Option<HostSelector>,
         #[command(flatten)]
         version: Box<VersionArgs>,
     },

@@ -38,7 +38,8 @@ impl FleetReview {
         let shown = |path: &Path| path.strip_prefix(&site.options.directory).unwrap_or(path).display().to_string();
         let (mut warnings, has_all_hosts) = (Vec::new(), has_all_hosts && fleet.silent.is_empty());
         if has_all_hosts {
-            warnings.extend(fleet.known_hosts().review_site(&self.patterns).into_iter().map(|it| it.message));
+            let unmatched = mgmt_fleet::patterns::log_notes(fleet.known_hosts().review_site(&self.patterns));
+            warnings.extend(unmatched.into_iter().map(|it| it.message));
             for file in self.unread_value_files(site) {
                 warnings.push(format!(
                     "{} is not used by any host: check its name, extension and capitalization",

@@ -80,7 +80,7 @@ fn key_schema(key: &str) -> Value {
         }
         "layers" => list_of(object(authoring::LAYERS.keys)),
         "deploy" => object(authoring::DEPLOY.keys),
-        "first" | "undo" => parameter(ParamType::Texts),
+        "first" | "stop_after" | "undo" => parameter(ParamType::Texts),
         "checks" | "reach" | "soak" | "limit" | "failures" => json!({}),
         "use" => list_of(object(authoring::MODULES.keys)),
         "edges" => list_of(object(format::EDGE_KEY_DOCS.iter().chain(authoring::LOOPS.keys))),

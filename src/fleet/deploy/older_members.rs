@@ -1,4 +1,4 @@
-//! Finds the members that would reject a manifest with `later_soak_ms`.
+//! Finds the members that would reject a manifest with a newer field.
 //!
 //! Members that obey no site count too, because they may lead the rollout or relay the operator's requests.
 
@@ -7,15 +7,18 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::messages::{BriefStatus, FleetAnswer, FleetQuestion, SiteSnapshot};
 use mgmt_agent::deploy::signed::manifest::parse_program_version;
-use mgmt_base::failure::Failure;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::HostSelector;
 use serde::Deserialize as _;
 
 use super::asking::ask_hosts;
 use super::session::SiteSession;
 
-/// The first release that parses the field.
-const LATER_SOAK_SINCE: [u64; 3] = [0, 3, 0];
+/// The first release that parses `later_soak_ms`.
+pub(super) const LATER_SOAK_SINCE: [u64; 3] = [0, 3, 0];
+/// The first release that parses `stop_after` and `restart`.
+const STOPS_AND_RESTARTS_SINCE: [u64; 3] = [0, 4, 0];
 /// All members are asked briefly. Only those whose version is still unknown get more time.
 const WAITS: [Duration; 2] = [Duration::from_millis(700), Duration::from_secs(3)];
 
@@ -28,7 +31,7 @@ fn program_version(name: &str, answer: &FleetAnswer, snapshot: &SiteSnapshot) ->
 }
 
 /// The members that are too old, or whose version is unknown.
-pub(super) fn find_older_members(session: &SiteSession) -> Result<BTreeSet<String>, Failure> {
+pub(super) fn find_older_members(session: &SiteSession, since: [u64; 3]) -> Result<BTreeSet<String>, Failure> {
     let question = FleetQuestion::Status(HostSelector::default());
     let mut versions = BTreeMap::new();
     let mut unknown = None;
@@ -42,5 +45,19 @@ pub(super) fn find_older_members(session: &SiteSession) -> Result<BTreeSet<Strin
         })?;
         unknown = Some(versions.iter().filter(|(_, it)| it.is_none()).map(|(name, _)| name.clone()).collect());
     }
-    Ok(versions.into_iter().filter(|(_, version)| *version < Some(LATER_SOAK_SINCE)).map(|(name, _)| name).collect())
+    Ok(versions.into_iter().filter(|(_, version)| *version < Some(since)).map(|(name, _)| name).collect())
+}
+
+/// Fails unless all members understand planned stops and rolling restarts.
+pub(super) fn require_new_members(session: &SiteSession, feature: &str, alternative: &str) -> Result<(), Failure> {
+    let older = find_older_members(session, STOPS_AND_RESTARTS_SINCE)?;
+    if older.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "nothing was changed: {feature} needs mgmt 0.4.0 on all members, but mgmt is older or not responding on {}. \
+         Upgrade with `mgmt enroll HOSTS --upgrade`{alternative}",
+        some_of(&older)
+    );
+    Err(Failure::new(Exit::Outdated, message))
 }

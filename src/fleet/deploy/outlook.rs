@@ -39,6 +39,9 @@ pub(super) struct ExpectedTime {
     /// The members because of which later hosts get no shorter soak.
     #[serde(skip)]
     older_members: BTreeSet<String>,
+    /// Where the deploy would stop or wait for an operator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expected_stop: Option<String>,
 }
 
 impl ExpectedTime {
@@ -56,16 +59,36 @@ impl ExpectedTime {
                 stage,
                 changes: own.changes,
                 group: own.group.clone(),
+                interrupts: own.interrupts.clone(),
                 ..OfferReport::waiting(manifest.number, "")
             };
+            let known = snapshot.hosts.get(name);
             RolloutHost {
                 name: name.clone(),
-                is_master: snapshot.hosts.get(name).is_some_and(|host| host.is_master),
+                is_master: known.is_some_and(|host| host.is_master),
                 silent: Duration::ZERO,
-                report: HostReport { offer: Some(offer), ..HostReport::default() },
+                report: HostReport {
+                    offer: Some(offer),
+                    labels: known.map(|it| it.labels.clone()).unwrap_or_default(),
+                    ..HostReport::default()
+                },
+                service: known.map(|it| it.service.clone()).unwrap_or_default(),
                 permit: None,
             }
         });
+        // An offline backend still counts as one that is out of service.
+        let absent = snapshot
+            .hosts
+            .iter()
+            .filter(|(name, host)| !plan.hosts.contains_key(*name) && host.service.is_out_of_service());
+        let hosts = hosts.chain(absent.map(|(name, host)| RolloutHost {
+            name: name.clone(),
+            is_master: host.is_master,
+            silent: Duration::MAX,
+            report: HostReport::default(),
+            service: host.service.clone(),
+            permit: None,
+        }));
         let delay = |name: &str| {
             // A host that reports no version of mgmt is too old to recognize unchanged files.
             let report = snapshot.hosts.get(name).map(|host| &host.report).filter(|report| report.program.is_some());
@@ -73,7 +96,15 @@ impl ExpectedTime {
             time_to_wait(manifest, name, runs.map(|runs| runs.files), Duration::ZERO, manifest.time_ms)
         };
         let terms = LoginTerms { hosts: login.hosts(), ..LoginTerms::default() };
-        let RolloutTime { elapsed, soaks, later_soaks } = estimate_rollout(manifest, terms, hosts.collect(), delay);
+        let (RolloutTime { elapsed, soaks, later_soaks }, end) =
+            estimate_rollout(manifest, terms, hosts.collect(), delay);
+        let expected_stop = match &manifest.stop_after {
+            Some(stop) if end.awaits_operator() => {
+                Some(format!("after {stop}, the deploy waits for `mgmt deploy continue`"))
+            }
+            _ if end.last_serving.is_empty() => None,
+            _ => Some(format!("the deploy will stop unless another host returns to service, because {}", end.why)),
+        };
         Self {
             expected_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
             soak_ms: manifest.policy.soak_ms,
@@ -81,6 +112,7 @@ impl ExpectedTime {
             later_soak_ms: manifest.policy.later_soak_ms,
             later_soaks,
             older_members,
+            expected_stop,
         }
     }
 
@@ -98,7 +130,7 @@ impl ExpectedTime {
             let members = some_of(&self.older_members);
             format!("every host gets the full soak, because mgmt is older than 0.3.0 or not responding on {members}")
         });
-        (self.soaks > 0).then_some(time).into_iter().chain(older).collect()
+        (self.soaks > 0).then_some(time).into_iter().chain(older).chain(self.expected_stop.clone()).collect()
     }
 }
 

@@ -8,8 +8,8 @@ use serde::{Deserialize as _, Serialize};
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlanAdditions, PlannedOutcome};
-use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand, SHARED_BYTES_MAX, SharedChanges};
-use mgmt_agent::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, BundleId, CheckTime, DeployPolicy};
+use mgmt_agent::deploy::signed::command::{OperatorCommand, SHARED_BYTES_MAX, SharedChanges};
+use mgmt_agent::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployPolicy};
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::json_size;
@@ -20,6 +20,7 @@ use crate::console::Console;
 use crate::plan_text::{Extent, host_rows, shared_name};
 
 use super::asking::ask_hosts;
+use super::draft::VersionDraft;
 use super::findings::{is_off, unverified_line};
 use super::session::SiteSession;
 
@@ -134,7 +135,7 @@ impl FleetPlan {
     pub(super) fn add_collected_changes(
         &mut self,
         session: &mut SiteSession,
-        files: BundleId,
+        draft: &VersionDraft,
         guards: bool,
     ) -> Result<(), Failure> {
         let mut shared: SharedChanges = self.additions.values().flat_map(|new| new.shared.clone()).collect();
@@ -144,7 +145,7 @@ impl FleetPlan {
         }
         let collectors = self.hosts.iter().filter(|(_, plan)| shared.keys().any(|key| collects(plan, key)));
         let collectors = collectors.map(|(host, _)| host.clone()).collect();
-        let action = OperatorAction::Plan { files: Some(files), guards, shared };
+        let action = draft.plan_action(guards, shared);
         let question = FleetQuestion::Command(session.sign_command(HostSelector::default(), action)?);
         let result = ask_hosts(&session.link, &question, Some(collectors), SILENCE_WAIT, |answers| {
             for (host, answer) in answers {
@@ -188,19 +189,19 @@ impl FleetPlan {
         self.hosts.values().flat_map(|plan| plan.resources(PlannedOutcome::Held)).map(str::to_owned).collect()
     }
 
-    /// The host that proves the most and risks the least: it can begin, has changes and tries them all, is well,
-    /// can have its login tested, and is no master.
-    pub fn canary_host(
+    /// The host that proves the most and risks the least: it can begin, has changes, is already out of service, tries all
+    /// its changes, is well, can have its login tested, and is no master.
+    pub(super) fn canary_host(
         &self,
         session: &SiteSession,
-        wanted: &HostSelector,
+        draft: &VersionDraft,
         has_login: impl Fn(&str) -> bool,
     ) -> Option<String> {
         let mut sizes = BTreeMap::<_, usize>::new();
         self.hosts.values().for_each(|plan| *sizes.entry(&plan.group).or_default() += 1);
         let known = |name: &str| session.snapshot.hosts.get(name);
         let is_wanted =
-            |name: &str| wanted.matches(name, &known(name).map(|host| host.labels.clone()).unwrap_or_default());
+            |name: &str| draft.allows_canary(name, &known(name).map(|host| host.labels.clone()).unwrap_or_default());
         let candidates = self.hosts.iter().filter(|(name, _)| is_wanted(name));
         let lacking: BTreeSet<_> =
             self.hosts.values().filter(|it| it.lacks_secret.is_some()).map(|it| &it.group).collect();
@@ -211,6 +212,7 @@ impl FleetPlan {
             (
                 plan.waits.is_some() || plan.lacks_secret.is_some() || may_lack,
                 plan.changes == 0,
+                !known(name).is_some_and(|host| host.service.is_out_of_service()),
                 may_lack || may_skip,
                 !plan.unverified.names.is_empty(),
                 !plan.is_quiet,
@@ -233,6 +235,11 @@ impl FleetPlan {
         };
         let planned = self.hosts.iter().filter(|(_, plan)| is_hindered(plan)).map(|(host, _)| host);
         planned.chain(self.refused.keys()).chain(&self.silent).collect()
+    }
+
+    /// The number of hosts that take part in a rolling restart.
+    pub(super) fn restarting(&self) -> usize {
+        self.hosts.values().filter(|plan| plan.restarts).count()
     }
 
     /// The number of all hosts that were asked.

@@ -98,6 +98,8 @@ struct DeployRecord<'a> {
     state: RolloutState,
     wave: DeployWave,
     why: &'a str,
+    /// Whether the deploy is in progress, but waits for `mgmt deploy continue`.
+    waiting: bool,
     done: Option<u64>,
     /// The number of hosts that do not run it.
     missing: usize,
@@ -132,6 +134,7 @@ pub fn deploy_record(session: &SiteSession) -> serde_json::Value {
         state: rollout.state,
         wave: rollout.wave,
         why: &rollout.why,
+        waiting: rollout.awaits_operator(),
         done: rollout.done,
         missing: session.snapshot.hosts.len() - verified_hosts(&session.snapshot).0,
         unverified: unverified(&session.snapshot).flat_map(|(_, unverified)| &unverified.names).collect(),
@@ -213,10 +216,11 @@ pub(super) fn follow_with_logins(
                     .update(snapshot, start.elapsed(), console.is_live())
                     .iter()
                     .try_for_each(|it| console.status(it))?;
-                under_way_at = if rollout.state.is_under_way() { answered_at } else { under_way_at };
+                let is_running = rollout.state.is_under_way() && !rollout.awaits_operator();
+                under_way_at = if is_running { answered_at } else { under_way_at };
                 let waits = |host| number > 0 && is_moving(host, rollout, under_way_at.elapsed(), requires_all);
                 let is_testing = testing.iter().any(|name| !is_off(&snapshot.hosts[name]));
-                if !rollout.state.is_under_way() && !is_testing && !snapshot.hosts.values().any(waits) {
+                if !is_running && !is_testing && !snapshot.hosts.values().any(waits) {
                     return conclude(session, requires_all, console).inspect(|_| tests.check_returns(snapshot));
                 }
                 console.live(&shown.live(snapshot, start.elapsed()))?;
@@ -243,7 +247,8 @@ fn continues(number: u64, tests: &LoginTests) -> String {
 
 fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) -> Result<Exit, Failure> {
     let (snapshot, rollout) = (&session.snapshot, &session.snapshot.rollout);
-    let exit = if rollout.state == RolloutState::Done && !requires_all { Exit::Done } else { exit_for_all(snapshot) };
+    let is_as_planned = rollout.state == RolloutState::Done || rollout.awaits_operator();
+    let exit = if is_as_planned && !requires_all { Exit::Done } else { exit_for_all(snapshot) };
     let findings = AccessFindings::of(snapshot);
     let exit = if findings.has_lockout() { Exit::DeployStopped } else { exit };
     console.record(deploy_record(session))?;

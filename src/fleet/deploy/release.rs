@@ -1,4 +1,4 @@
-//! `mgmt deploy PATH` and `mgmt deploy rollback`: plan a version on all hosts, sign it, and give it to the mesh.
+//! `mgmt deploy PATH`: plans a version on all hosts, signs it, and gives it to the mesh.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,12 +10,11 @@ use mgmt_agent::deploy::files::bundle::BundleEntry;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
 use mgmt_agent::deploy::records::{LoginTerms, RolloutState};
-use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
+use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand, SharedChanges};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{
-    BundleId, DeployManifest, DeployPolicy, LATER_SOAK_MS, LimitedCheck, parse_program_version,
+    DeployManifest, DeployPolicy, LATER_SOAK_MS, LimitedCheck, StopAfter, parse_program_version,
 };
-use mgmt_agent::deploy::signed::rollback_mark::rollback_message;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::{Exit, Failure};
@@ -33,35 +32,18 @@ use crate::options::{OperatorArgs, VerificationArgs};
 use crate::patterns;
 
 use super::checkout::CheckoutGap;
+use super::draft::VersionDraft;
 use super::history::changed_files;
 use super::logins::LoginTests;
 use super::logins::choice::{KnownLogins, LoginPlan};
-use super::older_members::find_older_members;
+use super::older_members::{LATER_SOAK_SINCE, find_older_members, require_new_members};
 use super::outlook::{DeployOutlook, ExpectedTime};
 use super::plan::FleetPlan;
 use super::progress::{follow_with_logins, verified_hosts};
 use super::session::SiteSession;
 
-/// A number above this is not from an honest count, and the next version does not follow it.
-const PLAUSIBLE_NUMBER_MAX: u64 = 1_000_000_000;
 /// More than the largest version takes.
 const UPLOAD_BATCHES_MAX: usize = 400;
-const MESSAGE_BYTES_MAX: usize = 1000;
-
-/// A version before it has a number.
-struct VersionDraft {
-    files: BundleId,
-    source: String,
-    dirty: bool,
-    message: String,
-    agent: [u64; 3],
-    policy: DeployPolicy,
-    canary: HostSelector,
-    /// Whether a graph file is sent without its folder.
-    is_alone: bool,
-    checkout_gap: Option<CheckoutGap>,
-    is_rollback: bool,
-}
 
 /// Where the files of a new version are.
 #[derive(Clone, Copy)]
@@ -111,6 +93,12 @@ pub fn deploy(
         agent: parse_program_version(settings.agent.as_deref().unwrap_or("0.0.0"))
             .ok_or_else(|| invalid("agent", "expected a version such as 0.1.0"))?,
         canary: settings.first.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("first", &why))?,
+        stop_after: settings
+            .stop_after
+            .map(|it| it.parse())
+            .transpose()
+            .map_err(|why: String| invalid("stop_after", &why))?,
+        restart: None,
         policy,
         is_alone: source.root.is_none() && !source.path.is_dir(),
         checkout_gap: None,
@@ -126,33 +114,6 @@ pub fn deploy(
     let session = SiteSession::open(operator, settings.site.as_deref())?;
     let checkout_gap = CheckoutGap::find(&session, &folder, source.must_be_up_to_date)?;
     release(session, &VersionDraft { checkout_gap, ..draft }, Some(&folder), args, console)
-}
-
-pub fn rollback(
-    number: u64,
-    operator: &OperatorArgs,
-    args: &VerificationArgs,
-    console: &dyn Console,
-) -> Result<Exit, Failure> {
-    let session = SiteSession::open(operator, None)?;
-    let (old, author) = session.version(number)?;
-    session.link.call::<()>(&OperatorRequest::Obtain(old.files))?;
-    console.line(&format!("Redeploying the files of version {number} under a new version number."))?;
-    let draft = VersionDraft {
-        files: old.files,
-        source: old.source.clone(),
-        dirty: old.dirty,
-        message: String::new(),
-        agent: old.agent,
-        policy: old.policy.clone(),
-        canary: HostSelector::default(),
-        is_alone: false,
-        checkout_gap: None,
-        is_rollback: true,
-    };
-    let draft = draft.with_options(args)?;
-    let message = rollback_message(&draft.message, number, &author);
-    release(session, &VersionDraft { message, ..draft }, None, args, console)
 }
 
 /// Reads the key `deploy`, and refuses a graph that cannot be parsed or has no resources.
@@ -201,55 +162,7 @@ fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettin
     Ok(found.map(|(_, settings)| settings).unwrap_or_default())
 }
 
-impl VersionDraft {
-    fn manifest(
-        &self,
-        session: &SiteSession,
-        previous: u64,
-        canary: Option<String>,
-        plan: &FleetPlan,
-    ) -> DeployManifest {
-        let known = [previous, session.known.signed, session.known.site.lowest_number];
-        DeployManifest {
-            site: session.site(),
-            keys: session.trust.list().version,
-            number: known.into_iter().filter(|number| *number < PLAUSIBLE_NUMBER_MAX).max().unwrap_or(0) + 1,
-            previous,
-            message: self.message.clone(),
-            time_ms: unix_ms(),
-            source: self.source.clone(),
-            dirty: self.dirty,
-            agent: self.agent,
-            files: self.files,
-            canary,
-            policy: self.policy.clone(),
-            removals: plan.held().into_iter().collect(),
-        }
-    }
-
-    fn with_options(mut self, args: &VerificationArgs) -> Result<Self, Failure> {
-        let (policy, millis) = (&mut self.policy, |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        (policy.soak_ms, policy.limit_ms) =
-            (args.soak.map_or(policy.soak_ms, millis), args.limit.map_or(policy.limit_ms, millis));
-        policy.later_soak_ms = policy.later_soak_ms.filter(|_| args.soak.is_none());
-        policy.failures = args.failures.unwrap_or(policy.failures);
-        if !args.reach.is_empty() {
-            policy.reach.clone_from(&args.reach);
-        }
-        if args.no_checks || !args.check.is_empty() {
-            (policy.checks, policy.limited_checks) = (args.check.clone(), Vec::new());
-        }
-        policy.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
-        match args.message.len() {
-            0 => {}
-            1..=MESSAGE_BYTES_MAX => self.message.clone_from(&args.message),
-            _ => return Err(Failure::new(Exit::Usage, format!("the message is limited to {MESSAGE_BYTES_MAX} bytes"))),
-        }
-        Ok(Self { canary: args.first.clone().unwrap_or(self.canary), ..self })
-    }
-}
-
-fn release(
+pub(super) fn release(
     mut session: SiteSession,
     draft: &VersionDraft,
     folder: Option<&SiteFolder>,
@@ -258,10 +171,15 @@ fn release(
 ) -> Result<Exit, Failure> {
     let previous = session.snapshot.rollout.number;
     if session.snapshot.rollout.state.is_under_way() && !args.instead && !args.plan {
-        return Err(other_deploy(session, "is still being deployed"));
+        let is_waiting = session.snapshot.rollout.awaits_operator();
+        let state = if is_waiting { "is waiting for `mgmt deploy continue`" } else { "is still being deployed" };
+        return Err(other_deploy(session, state));
+    }
+    if let Some((feature, alternative)) = draft.new_feature() {
+        require_new_members(&session, feature, alternative)?;
     }
     let command =
-        session.sign_command(HostSelector::default(), OperatorAction::plan(Some(draft.files), args.guards))?;
+        session.sign_command(HostSelector::default(), draft.plan_action(args.guards, SharedChanges::new()))?;
     folder.into_iter().try_for_each(|folder| upload(&mut session, &command, folder))?;
     session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
     let mut plan = FleetPlan::ask(&mut session, command.clone())?;
@@ -271,18 +189,17 @@ fn release(
         plan.warn_of_restored_access();
     }
     let logins = KnownLogins::find(&session)?;
-    let canary = plan.canary_host(&session, &draft.canary, |host| {
-        !args.accept_lockout && !args.no_wait && logins.check(host).is_some()
-    });
-    let mut manifest = draft.manifest(&session, previous, canary, &plan);
+    let canary =
+        plan.canary_host(&session, draft, |host| !args.accept_lockout && !args.no_wait && logins.check(host).is_some());
+    let mut manifest = draft.manifest(&session, previous, canary, plan.held());
     let older_members = match manifest.policy.later_soak_ms {
-        Some(_) => find_older_members(&session)?,
+        Some(_) => find_older_members(&session, LATER_SOAK_SINCE)?,
         None => BTreeSet::new(),
     };
     manifest.policy.later_soak_ms.take_if(|_| !older_members.is_empty());
     let login_plan = LoginPlan::choose(&session, &plan, &manifest, &logins, args);
     let time = ExpectedTime::new(&session.snapshot, &plan, &login_plan, &manifest, older_members);
-    plan.add_collected_changes(&mut session, draft.files, args.guards)?;
+    plan.add_collected_changes(&mut session, draft, args.guards)?;
     let outlook = DeployOutlook { plan: &plan, login: login_plan, checkout: draft.checkout_gap.as_ref(), time };
     show_plan(&session, &outlook, args, draft.is_alone, console)?;
     if args.plan {
@@ -306,11 +223,15 @@ fn confirm(
     console: &dyn Console,
 ) -> Result<(), Failure> {
     let DeployManifest { number, canary, removals: held, .. } = manifest;
+    let also = match &draft.stop_after {
+        Some(StopAfter::Hosts(hosts)) => format!(" and '{hosts}'"),
+        Some(StopAfter::Canary) | None => String::new(),
+    };
     if canary.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
         return Err(Failure::new(
             Exit::Failed,
             format!(
-                "cannot choose a canary: no host matching '{}' returned a plan. Fix the problems listed above, and \
+                "cannot choose a canary: no host matching '{}'{also} returned a plan. Fix the problems listed above, and \
                  deploy again",
                 draft.canary
             ),
@@ -323,9 +244,13 @@ fn confirm(
     }
     let removals = if held.is_empty() { "" } else { ", with these removals" };
     let undone = draft.checkout_gap.as_ref().and_then(CheckoutGap::prompt_clause).unwrap_or_default();
+    let action = match &draft.restart {
+        Some(restart) => format!("Restart {} on {} of", restart.service, counted(plan.restarting() as u64, "host")),
+        None => format!("Deploy version {number} to"),
+    };
     console.confirm(
         &format!(
-            "Deploy version {number} to {}{removals} (canary: {}){undone}?",
+            "{action} {}{removals} (canary: {}){undone}?",
             session.known.site.name,
             canary.as_deref().unwrap_or("none")
         ),
@@ -467,6 +392,19 @@ fn check_patterns(session: &SiteSession, draft: &VersionDraft, plan: &mut FleetP
     patterns::check_site(&known, plan.hosts.values_mut().map(|plan| plan.patterns.take()))?;
     for LimitedCheck { cmd, hosts, .. } in &draft.policy.limited_checks {
         patterns::check_selector(&known, &format!("the check `{cmd}`"), hosts, Exit::Graph)?;
+    }
+    if let Some(StopAfter::Hosts(hosts)) = &draft.stop_after {
+        patterns::check_selector(&known, "stop_after", hosts, Exit::Failed)?;
+    }
+    if let Some(restart) = &draft.restart {
+        patterns::check_selector(&known, "--on", &restart.hosts, Exit::Failed)?;
+        if plan.restarting() == 0 && plan.hosts.values().all(|plan| plan.errors.is_empty()) {
+            let message = format!(
+                "nothing to restart: no responding host that matches '{}' manages svc[{}]",
+                restart.hosts, restart.service
+            );
+            return Err(Failure::new(Exit::Failed, message));
+        }
     }
     patterns::check_selector(&known, "first", &draft.canary, Exit::Failed)
 }

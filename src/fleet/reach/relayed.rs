@@ -199,9 +199,13 @@ impl RelayedAgent {
     /// The first host that is in the mesh and has a majority, or else the first that is in the mesh.
     fn choose(&self) -> Result<Relay, Failure> {
         let (mut failures, mut isolated) = (Vec::new(), None);
+        if let ([route], None) = (&self.routes[..], &self.cluster) {
+            return Relay::start(route, &self.password);
+        }
         for route in &self.routes {
-            let Some(cluster) = &self.cluster else { return Relay::start(route, &self.password) };
-            match Relay::start(route, &self.password).and_then(|mut relay| Ok((relay.has_quorum(cluster)?, relay))) {
+            match Relay::start(route, &self.password)
+                .and_then(|mut relay| Ok((relay.has_quorum(self.cluster.as_deref())?, relay)))
+            {
                 Ok((true, relay)) => return Ok(relay),
                 Ok((false, relay)) => isolated = isolated.or(Some(relay)),
                 Err(failure) => failures.push(format!("\n  {failure}")),
@@ -211,7 +215,8 @@ impl RelayedAgent {
             .site
             .as_ref()
             .map_or("", |_| "\nTry another member with --via, or restart the agents with `mgmt enroll`");
-        let message = format!("no admin host is responding{}{remedy}", failures.concat());
+        let hosts = if self.cluster.is_some() { "admin host" } else { "--via host" };
+        let message = format!("no {hosts} is responding{}{remedy}", failures.concat());
         isolated.ok_or_else(|| Failure::new(Exit::Unavailable, message))
     }
 }
@@ -234,13 +239,14 @@ impl Relay {
         unreachable(&self.target, failure)
     }
 
-    /// Fails unless the host is a member of this cluster.
-    fn has_quorum(&mut self, cluster: &str) -> Result<bool, Failure> {
+    /// Fails unless the host's agent responds, and is a member of `cluster` if that is given.
+    fn has_quorum(&mut self, cluster: Option<&str>) -> Result<bool, Failure> {
         let host = self.target.to_string();
         let (status, _) = self
             .exchange(&to_json(RelayRequest::Identify), true)
             .map_err(|failure| Failure::new(failure.exit, format!("{}: {failure}", Escaped(&host))))?;
         let mesh = AgentStatus::deserialize(status).map_err(|_| unknown_form())?.mesh.unwrap_or_default();
+        let Some(cluster) = cluster else { return Ok(mesh.quorum) };
         match mesh.node {
             Some(node) if node.cluster == cluster && !node.removed => Ok(mesh.quorum),
             _ => {

@@ -137,6 +137,31 @@ async fn check_convergence(
     decide_convergence(&own_report, &reports, timeout)
 }
 
+/// Waits until all hosts, including this one, have applied what they collect up to a revision. Hosts that are down do
+/// not count. `lagging` has the hosts that it is still waiting for, so that the caller can name them after a timeout.
+pub async fn wait_for_collectors(mesh: &Mesh, node: &Node, revision: u64, lagging: &mut BTreeSet<String>) {
+    let has_applied = |report: &ConvergenceReport| {
+        report.ended || (report.settled >= revision && report.following.map_or(report.quiet_ms.is_some(), |it| !it))
+    };
+    let mut reports = member_reports(mesh, node, |_| true).await;
+    loop {
+        reports.extend(
+            mesh.query_server().convergence_report().map(|own| (node.host.name.to_string(), PeerReport::Received(own))),
+        );
+        reports.retain(|(_, report)| match report {
+            PeerReport::Received(report) => !has_applied(report),
+            PeerReport::NoAnswer(_) => true,
+            PeerReport::Ignored => false,
+        });
+        *lagging = reports.into_iter().map(|(host, _)| host).collect();
+        if lagging.is_empty() {
+            return;
+        }
+        tokio::time::sleep(DELAY).await;
+        reports = member_reports(mesh, node, |host| lagging.contains(host)).await;
+    }
+}
+
 /// The reports of the selected members, without this host.
 async fn member_reports(mesh: &Mesh, node: &Node, is_selected: impl Fn(&str) -> bool) -> Vec<(String, PeerReport)> {
     let is_selected = |_, member: &RaftMember| member.peer != node.host.peer && is_selected(&member.host);

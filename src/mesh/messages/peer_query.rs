@@ -27,6 +27,9 @@ pub struct ConvergenceReport {
     pub exports: u64,
     /// Its run is ending, so its state does not count any more.
     pub ended: bool,
+    /// Whether it is still applying the values that it collected up to `settled`. 0.3.0 does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub following: Option<bool>,
 }
 
 /// A query. All variants are JSON objects, so that a newer version can add fields to each of them.

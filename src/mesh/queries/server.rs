@@ -69,6 +69,8 @@ pub trait StatusProvider: Send + Sync + 'static {
     fn facts(&self) -> serde_json::Value;
     /// Whether the host is converged.
     fn convergence(&self) -> HostConvergence;
+    /// Whether resources are still applying values that they collected from other hosts.
+    fn is_following_mesh(&self) -> bool;
     /// The event log.
     fn events(&self) -> &Arc<EventHistory>;
     /// Which exports of other hosts the graph uses and skips.
@@ -180,7 +182,9 @@ impl PeerQueryServer {
         let progress = self.exchange_probe.progress(revision);
         let (settled, publishing, ended) =
             (progress.settled, progress.publishing, self.is_ending.load(Ordering::Relaxed));
-        Some(ConvergenceReport { converged, quiet_ms, settled, publishing, exports, ended })
+        // Read after `settled`, so that it covers the graph of that revision.
+        let following = Some(self.agent().ok()?.is_following_mesh());
+        Some(ConvergenceReport { converged, quiet_ms, settled, publishing, exports, ended, following })
     }
 
     /// The store revision, and the revision of the last change of exports.

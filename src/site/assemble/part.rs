@@ -90,7 +90,7 @@ impl GraphPart {
     /// The graph of the members. An order that led through other vertices stays.
     pub fn cut_from(&self, whole: &Graph) -> Graph {
         let (mut part, mut numbers) = (Graph::new(whole.name()), Vec::new());
-        let OrderedLists { checkpoints, handlers } = whole.lists();
+        let OrderedLists { checkpoints, handlers, copiers } = whole.lists();
         for (number, vertex) in whole.vertices().iter().enumerate() {
             let member = match self.members.get(&vertex.id) {
                 Some(Membership::KeepsRefresh) => Some(left_out::stand_in(vertex)),
@@ -130,6 +130,7 @@ impl GraphPart {
         part.set_lists(OrderedLists {
             checkpoints: checkpoints.iter().filter_map(|number| numbers[*number]).collect(),
             handlers: handlers.iter().filter_map(|(handler, end)| numbers[*handler].zip(numbers[*end])).collect(),
+            copiers: copiers.iter().filter_map(|number| numbers[*number]).collect(),
         });
         part
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mgmt_base::diagnostic::{Printable, Severity};
+use mgmt_base::diagnostic::{Printable, Severity, closest_word};
 use serde::{Deserialize, Serialize};
 
 use super::{HostEffect, HostLabels, HostPattern, HostSelector, name_matches, parse_entry};
@@ -44,7 +44,8 @@ impl SitePatterns {
 /// A pattern that fits no host.
 #[derive(Debug, PartialEq, Eq)]
 pub struct UnmatchedPattern {
-    /// An error if it is the name of a group: its author means hosts that it does not choose.
+    /// An error if it is the name of a group: its author means hosts that it does not choose. A note if it
+    /// excludes a label that no host has yet.
     pub severity: Severity,
     /// With the place, and the right spelling if there is one.
     pub message: String,
@@ -91,12 +92,39 @@ impl KnownHosts {
         entries.chain(names).collect()
     }
 
+    /// An existing `LABEL=VALUE` of which this one may be a misspelling.
+    fn similar_label(&self, label: &str, value: &str) -> Option<String> {
+        let resembles = |written: &str, known: &str| closest_word(written, [known]).is_some();
+        let is_yes = |text: &str| ["true", "yes", "on", "1"].iter().any(|word| text.eq_ignore_ascii_case(word));
+        let resembles_value = |known: &str| resembles(value, known) || (is_yes(value) && is_yes(known));
+        let labels = || self.hosts.values().flatten();
+        let misspelled_value = labels().find(|(name, known)| resembles(label, name) && resembles_value(known));
+        // Another label with the same value, as in `!stage=prod` for `env=prod`. Many labels are `true`.
+        let other_label = || labels().find(|(_, known)| *known == value && !is_yes(value) && value != "false");
+        let misspelled_label = || labels().find(|(name, _)| *name != label && resembles(label, name));
+        let is_new_label = labels().all(|(name, _)| name != label);
+        let similar = misspelled_value.or_else(other_label).map(|(name, known)| format!("{name}={known}"));
+        similar
+            .or_else(|| if is_new_label { misspelled_label().map(|(name, _)| format!("{name}={value}")) } else { None })
+    }
+
     fn review(&self, place: &str, sign: &str, pattern: &HostPattern, first_step: &str) -> Option<UnmatchedPattern> {
         let is_all = pattern.label.is_none() && pattern.glob == "*";
         if is_all || self.hosts.iter().any(|(host, labels)| pattern.matches(host, labels) == Some(true)) {
             return None;
         }
         let message = format!("{place}: '{}' matches no host", Printable(&pattern.to_string()));
+        if let (Some(label), "!") = (&pattern.label, sign) {
+            return Some(match self.similar_label(label, &pattern.glob) {
+                Some(similar) => UnmatchedPattern {
+                    severity: Severity::Warning,
+                    message: format!("{message}. Did you mean '!{}'?", Printable(&similar)),
+                },
+                None => {
+                    UnmatchedPattern { severity: Severity::Note, message: format!("{message}, so it excludes none") }
+                }
+            });
+        }
         let labels = self.hosts.values().flatten().filter(|(_, value)| value.eq_ignore_ascii_case("true"));
         let mut groups = labels.map(|(label, _)| label).chain(&self.groups).filter(|_| pattern.label.is_none());
         let Some(group) = groups.find(|group| name_matches(&pattern.glob, group)) else {
@@ -146,6 +174,28 @@ mod tests {
             Error --on: 'all' matches no host. For the group all, write '*'
             Error --on: 'db-servers' matches no host. For the group DB_servers, write 'DB_servers=true'"]]
         .assert_eq(&Vec::from_iter(found.iter().map(|it| format!("{:?} {}", it.severity, it.message))).join("\n"));
+    }
+
+    #[test]
+    fn an_excluded_label_that_no_host_has_is_a_note_unless_it_looks_misspelled() {
+        let labels = [("env", "production"), ("backup", "true"), ("canary", "false")];
+        let hosts = [("web1".into(), labels.map(|(name, value)| (name.into(), value.into())).into())].into();
+        let entries = placed(
+            "!drain=true !canary=true !env=test !env=prodution !backups=true !backup=yes !stage=production !envv=test drain=true",
+        );
+        let found = KnownHosts { hosts, groups: BTreeSet::new() }
+            .review_site(&SitePatterns { entries, ..SitePatterns::default() }.within("/site/", 1000));
+        expect_test::expect![[r#"
+            Warning g:1: 'backup=yes' matches no host. Did you mean '!backup=true'?
+            Warning g:1: 'backups=true' matches no host. Did you mean '!backup=true'?
+            Note g:1: 'canary=true' matches no host, so it excludes none
+            Note g:1: 'drain=true' matches no host, so it excludes none
+            Warning g:1: 'env=prodution' matches no host. Did you mean '!env=production'?
+            Note g:1: 'env=test' matches no host, so it excludes none
+            Warning g:1: 'envv=test' matches no host. Did you mean '!env=test'?
+            Warning g:1: 'stage=production' matches no host. Did you mean '!env=production'?
+            Warning g:1: 'drain=true' matches no host"#]]
+            .assert_eq(&Vec::from_iter(found.iter().map(|it| format!("{:?} {}", it.severity, it.message))).join("\n"));
     }
 
     #[test]

@@ -85,7 +85,7 @@ fn a_collector_is_planned_with_the_new_announcements_and_an_unchanged_plan_is_em
     let public = public_directory();
     let write_site = |port: u16| {
         fleet.write_site(&format!(
-            "  wait: [{{name: ready, cmd: 'true'}}]
+            "  wait: [{{name: ready, command: 'true'}}]
   kv: [{{name: backends, mapped: true, value: {port}, hosts: [web1], after: ['wait[ready]']}}]
   file:
   - name: config

@@ -70,5 +70,7 @@ pub(crate) fn manifest(trust: &SiteTrust, number: u64) -> DeployManifest {
         canary: None,
         policy: DeployPolicy { soak_ms: 10_000, limit_ms: 200_000, ..DeployPolicy::default() },
         removals: Vec::new(),
+        stop_after: None,
+        restart: None,
     }
 }

@@ -158,7 +158,12 @@ impl SimulatedHost {
             self.pinned.obey(&self.name, trust, &self.label_commands);
         }
         let lack = self.state.lacking.first().cloned();
-        let standing = HostAttributes { labels: self.pinned.labels.clone(), pinned: self.pinned.clone(), lack };
+        let standing = HostAttributes {
+            labels: self.pinned.labels.clone(),
+            pinned: self.pinned.clone(),
+            lack,
+            ..HostAttributes::default()
+        };
         self.report = self.state.report(world.site.id, agent.unverified.clone(), standing);
         let is_verified = self.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Verified);
         assert!(!(is_verified && self.lacks_secret), "{} is good without its secret", self.name);

@@ -227,6 +227,7 @@ impl SimulatedFleet {
             is_master: host.is_master,
             silent: age(host.heard_at),
             report: host.report.clone(),
+            service: mgmt_agent::deploy::records::HostService::default(),
             permit: host.permit.clone().map(|(permit, since)| (permit, age(since))),
         };
         self.hosts.iter().map(view).collect()
@@ -472,7 +473,7 @@ fn only_the_canary_of_each_group_soaks_in_full_and_the_estimate_agrees() {
         let policy = DeployPolicy { later_soak_ms, ..DeployPolicy::default() };
         let version = DeployManifest { canary: Some("h00".to_owned()), policy, ..manifest(&fleet.trust, 1) };
         let delay = |host: &str| time_to_wait(&version, host, None, Duration::ZERO, START_MS);
-        let estimate = estimate_rollout(&version, LoginTerms::default(), fleet.leader_view(), delay);
+        let (estimate, _) = estimate_rollout(&version, LoginTerms::default(), fleet.leader_view(), delay);
         assert_eq!((estimate.soaks - estimate.later_soaks, estimate.later_soaks), expected, "{count} hosts");
         fleet.roll_out(&version, None);
         assert_eq!(fleet.rollout.state, RolloutState::Done);

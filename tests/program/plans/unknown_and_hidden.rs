@@ -84,7 +84,7 @@ fn a_hidden_diff_is_summarized() {
 #[test]
 fn each_member_of_a_tree_has_its_own_diff_and_its_own_privacy() {
     let directory = ProgramDirectory::new();
-    directory.write("graph.yaml", "resources: {file: [{name: app, path: app/, source: release/}]}");
+    directory.write("graph.yaml", "resources: {file: [{name: app, path: app/, source: release/, recurse: true}]}");
     let long: String = (0..300).map(|number| format!("{number}\n")).collect();
     for (name, text, mode) in [
         ("app/shop.py", "old code\n", 0o644),
@@ -106,4 +106,17 @@ fn each_member_of_a_tree_has_its_own_diff_and_its_own_privacy() {
     let record = directory.mgmt(["plan", "graph.yaml", "--json"]).shows(0, &["+new code"]).out;
     assert!(!plan.contains("new key") && !record.contains("new key"), "{plan}{record}");
     directory.mgmt(["plan", "graph.yaml", "--show-private"]).shows(0, &["-old key\n    +new key\n"]);
+}
+
+#[test]
+fn a_private_copy_of_a_generated_password_is_never_shown() {
+    let directory = ProgramDirectory::new();
+    let original = directory.path("original").display().to_string();
+    let copy = format!("{{path: copy, mode: '0600', source: '{original}'}}");
+    directory.write("graph.yaml", format!("resources: {{password: [{{path: '{original}'}}], file: [{copy}]}}"));
+    directory.mgmt(["apply", "graph.yaml"]).shows(0, &[]);
+    let password = std::fs::read_to_string(&original).unwrap();
+    directory.write("copy", "edited\n");
+    let plan = directory.mgmt(["plan", "graph.yaml", "--show-private"]).shows(0, &["contents hidden"]).out;
+    assert!(!plan.contains(password.trim()), "{plan}");
 }

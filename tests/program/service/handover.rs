@@ -118,7 +118,7 @@ resources:
 
     host.shell("sed -i '/out.[bc],/d' work/graph.yaml");
     let out = host.ok("apply work --agent");
-    assert_eq!(out.matches("than the `removals` limit allows").count(), 2, "{out}");
+    assert_eq!(out.matches("than the `removals` limit allows").count(), 1, "{out}");
     assert_has(&out, &["plan: 1 ok\nconverged in"]);
     assert!(host.path("out/b").exists());
 }
@@ -143,7 +143,7 @@ resources:
     apply();
     host.wait_for_output("who out/stays", "by anna");
     host.shell("sed -i '/out.anna/d; /out.bela/d' work/graph.yaml");
-    assert_eq!(apply().matches("removing it could lock you out").count(), 2);
+    assert_eq!(apply().matches("removing it could lock you out").count(), 1);
     assert!(host.path("out/anna/authorized_keys").exists() && !host.path("out/bela/authorized_keys").exists());
 }
 

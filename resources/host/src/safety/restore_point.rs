@@ -40,7 +40,7 @@ use crate::system::paths::resolver::{ResolveError, ResolvedEntry};
 
 pub use entry::{EarlierState, EarlierUnit};
 pub use leftovers::RestoreLeftovers;
-pub use restore::{RestoreOutcome, restore};
+pub use restore::{RestoreOutcome, interrupted_units, restore};
 
 const LIST_FILE: &str = "list";
 /// The store of displaced entries, beside the restore points.

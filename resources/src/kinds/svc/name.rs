@@ -7,6 +7,11 @@ const UNMANAGED_TYPES: [&str; 2] = ["device", "scope"];
 /// The longest unit name, `UNIT_NAME_MAX` in systemd.
 const BYTES_MAX: usize = 255;
 
+/// What identifies a unit among the resources of a graph, whichever way they spell its name.
+pub fn exclusive_name(unit: &str, session: bool) -> String {
+    format!("{} {unit}", if session { "the session's unit" } else { "the unit" })
+}
+
 /// Returns the full name of the unit, or why the name is invalid.
 pub fn unit_name(name: &str) -> Result<String, String> {
     let unit = match name.rsplit_once('.') {

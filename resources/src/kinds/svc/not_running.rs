@@ -29,7 +29,11 @@ impl StoppedRefresh {
         } else if unit.load == LoadState::Missing {
             return Ok(Self::Missed(format!("there is no unit {} on this host", unit.id)));
         } else if manager.type_property(&unit.id, "Type").await?.as_deref() == Some("oneshot") {
-            return Ok(Self::Needless);
+            // Such a unit stands for a state, such as loaded firewall rules, which is missing now.
+            let is_lost = unit.active == ActiveState::Failed
+                && manager.type_property(&unit.id, "RemainAfterExit").await?.as_deref() == Some("true");
+            let why = "it is a one-shot unit that has failed; to run it again, set `state: running`";
+            return Ok(if is_lost { Self::Missed(why.to_owned()) } else { Self::Needless });
         } else if unit.active == ActiveState::Failed {
             return Ok(Self::Restart);
         } else if !unit.triggered_by.is_empty() || !manager.unmet_conditions(&unit.id).await?.is_empty() {

@@ -6,6 +6,7 @@ use mgmt_engine::Clock;
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, FaultEffect, Urgency};
 use mgmt_host::safety::change::{EarlierState, Keep, PathChange};
+use mgmt_host::safety::restarts::DrainGuard;
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
@@ -277,7 +278,9 @@ impl Svc {
             }
             return Err(self.not_running_fault().await?);
         }
-        self.confirm_running("start", context).await?;
+        // It has crashed since mgmt's last start, so the usual second proves nothing.
+        let time = if drift.failed && started_before { RESTARTED_RUN_MIN } else { SECOND_LOOK_DELAY };
+        self.confirm_running_for(time, "start", context).await?;
         Ok(true)
     }
 
@@ -302,6 +305,10 @@ impl Svc {
 
     /// Reads a service again some time after `action`, if somebody waits for the result.
     pub(super) async fn confirm_running(&self, action: &str, context: &ApplyContext) -> Result<(), Fault> {
+        self.confirm_running_for(SECOND_LOOK_DELAY, action, context).await
+    }
+
+    async fn confirm_running_for(&self, time: Duration, action: &str, context: &ApplyContext) -> Result<(), Fault> {
         if !self.is_result_awaited() || !self.unit.ends_with(".service") {
             return Ok(());
         }
@@ -314,7 +321,7 @@ impl Svc {
         tokio::select! {
             biased;
             () = context.stop.wait_for(Urgency::Cancel) => return Ok(()),
-            () = tokio::time::sleep(until_deadline.map_or(SECOND_LOOK_DELAY, |time| time.min(SECOND_LOOK_DELAY))) => {}
+            () = tokio::time::sleep(until_deadline.map_or(time, |left| left.min(time))) => {}
         }
         let unit = self.manager().read_activity(&self.unit).await?;
         let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading);
@@ -324,7 +331,8 @@ impl Svc {
             return Ok(());
         }
         self.history.set_unstable(true);
-        Err(self.explain(format!("{} exited within a second after its {action}", self.unit), &before).await)
+        let time = if time == SECOND_LOOK_DELAY { "a second".to_owned() } else { format!("{} s", time.as_secs()) };
+        Err(self.explain(format!("{} exited within {time} after its {action}", self.unit), &before).await)
     }
 
     /// Fails if the service keeps failing, although systemd restarts it each time.
@@ -385,11 +393,19 @@ impl Svc {
             unit = self.read_unit().await?;
         }
         let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating);
+        let is_requested = self.host.safety.restarts.is_requested(&self.exclusive_name());
         let applied = match &self.refreshcmd {
             _ if !is_running => self.refresh_stopped(&unit, &sockets, context).await?,
+            _ if is_requested => {
+                self.run_check(context).await?;
+                self.restart(context).await.map(|()| Applied::changed("restarted on request"))?
+            }
             Some(command) => self.run_refreshcmd(command, &unit, context).await?,
             None => self.refresh_running(&unit, &sockets, context).await?,
         };
+        if is_requested {
+            self.host.safety.restarts.request(None);
+        }
         Ok(match applied {
             Applied::Changed { summary, .. } => {
                 Applied::changed(self.with_port_warning(summary.into(), &sockets).await?)
@@ -577,11 +593,28 @@ impl Svc {
         }
     }
 
+    /// Takes the host out of its load balancers, unless the service is down anyway.
+    async fn drain(&self, context: &ApplyContext) -> Result<Option<DrainGuard>, Fault> {
+        let restarts = &self.host.safety.restarts;
+        if !restarts.needs_drain(&self.exclusive_name(), context) {
+            return Ok(None);
+        }
+        let unit = self.manager().read_unit(&self.unit).await?;
+        if !matches!(unit.active, ActiveState::Active | ActiveState::Reloading) || has_dead_daemon(&unit).await {
+            return Ok(None);
+        }
+        restarts.drain(self.exclusive_name(), context).await
+    }
+
     /// Runs a job. Returns false if another program has cancelled or replaced it.
     async fn run_job(&self, job_type: JobType, action: &str, context: &ApplyContext) -> Result<bool, Fault> {
         if context.stop.urgency() >= Urgency::Cancel {
             return Err(Fault::new(format!("cancelled before its {action}")));
         }
+        let _drained = match job_type {
+            JobType::Stop | JobType::Restart => self.drain(context).await?,
+            JobType::Start | JobType::Reload => None,
+        };
         if job_type == JobType::Reload {
             self.host.safety.restore_point.keep_reload(&self.unit)?;
         } else {

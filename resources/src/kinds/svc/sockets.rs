@@ -183,6 +183,11 @@ impl<'a> PortSockets<'a> {
             running.extend(self.is_active(&service).await?.then_some(service));
         }
         self.keep_for_rollback(socket).await?;
+        let mut drained = Vec::new();
+        for unit in running.iter().map(String::as_str).chain([socket]) {
+            drained
+                .push(self.host.safety.restarts.drain(super::name::exclusive_name(unit, self.session), context).await?);
+        }
         for dependency in RESTARTED_ALONG {
             restarted_along.extend(self.manager().related_units(socket, dependency).await?);
         }

@@ -58,6 +58,10 @@ impl SiteDeployStatus<'_> {
         if !self.state.has_version() || self.state.verification.is_some() || Some(runs) <= rollout.done {
             return None;
         }
+        // A rolling restart changes no file.
+        if self.state.runs.as_ref()?.restart.is_some() {
+            return None;
+        }
         let completed = rollout.done.map_or_else(
             || "no deploy has completed".to_owned(),
             |done| format!("the last completed deploy is version {done}"),

@@ -140,7 +140,8 @@ fn check_version(
 
 /// How long a host must still wait that has known a manifest for `known_for`. Invented reports cannot hurry it.
 ///
-/// `running` are the files of its last verified version. The same files need no canary, unless they may remove more.
+/// `running` are the files of its last verified version. The same files need no canary, unless they may remove more,
+/// or restart a service.
 pub fn time_to_wait(
     manifest: &DeployManifest,
     host: &str,
@@ -149,7 +150,7 @@ pub fn time_to_wait(
     now_ms: u64,
 ) -> Duration {
     let age = Duration::from_millis(now_ms.saturating_sub(manifest.time_ms)).max(known_for);
-    let is_unchanged = running == Some(manifest.files) && manifest.removals.is_empty();
+    let is_unchanged = running == Some(manifest.files) && manifest.removals.is_empty() && manifest.restart.is_none();
     let is_canary = manifest.canary.as_deref() == Some(host);
     if is_canary || is_unchanged { Duration::ZERO } else { manifest.policy.soak().saturating_sub(age) }
 }

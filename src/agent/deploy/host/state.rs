@@ -147,6 +147,8 @@ pub struct HostAttributes {
     pub labels: HostLabels,
     /// The labels that were assigned to the host, and its identity.
     pub pinned: PinnedLabels,
+    /// See [`HostReport::announces`].
+    pub announces: BTreeSet<String>,
     /// A resource that is waiting for a secret or a file, or that has not been OK since one arrived.
     pub lack: Option<String>,
 }
@@ -451,6 +453,7 @@ impl HostDeployState {
             labels: attributes.labels,
             member: Some((attributes.pinned.peer, attributes.pinned.labels)),
             program: parse_program_version(env!("CARGO_PKG_VERSION")),
+            announces: attributes.announces,
         }
     }
 }

@@ -32,14 +32,14 @@ impl RolloutTime {
     }
 }
 
-/// When the rollout ends. The hosts have reported that they are ready. `delay` is how long a host waits after the
+/// When the rollout ends or waits for an operator, and its state then. The hosts have reported that they are ready. `delay` is how long a host waits after the
 /// signature, whatever its permit says.
 pub fn estimate_rollout(
     manifest: &DeployManifest,
     logins: LoginTerms,
     mut hosts: Vec<RolloutHost>,
     delay: impl Fn(&str) -> Duration,
-) -> RolloutTime {
+) -> (RolloutTime, Rollout) {
     let end_of = |host: &RolloutHost, permit: &HostPermit, now: RolloutTime| {
         let start = match delay(&host.name) {
             Duration::ZERO => now,
@@ -61,7 +61,7 @@ pub fn estimate_rollout(
         let mut step = decide_rollout(manifest, &rollout, &hosts, Duration::ZERO);
         rollout = step.rollout;
         if step.permits.is_empty() {
-            let Some((end, finished)) = active.pop_first() else { return now };
+            let Some((end, finished)) = active.pop_first() else { return (now, rollout) };
             now = end;
             for index in finished {
                 hosts[index].report.offer.iter_mut().for_each(|offer| offer.stage = HostStage::Verified);

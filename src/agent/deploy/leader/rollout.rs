@@ -2,14 +2,20 @@
 //!
 //! A host gets at most one permit, and each permit expires. So every rollout ends, whatever the hosts report.
 
+mod serving;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mgmt_base::time::rough_duration;
 
-use crate::deploy::records::{DeployWave, HostPermit, HostReport, HostStage, LoginState, Rollout, RolloutState};
+use crate::deploy::records::{
+    DeployWave, HostPermit, HostReport, HostService, HostStage, LoginState, PlannedStop, Rollout, RolloutState,
+};
 use crate::deploy::signed::command::DeployDecision;
-use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::manifest::{DeployManifest, StopAfter};
+
+use serving::{ServicePools, Turn};
 
 /// A host that is silent for this long before it starts counts as offline. The rollout skips it, unless it is the
 /// canary.
@@ -33,6 +39,7 @@ pub struct RolloutHost {
     pub silent: Duration,
     /// Its report.
     pub report: HostReport,
+    pub service: HostService,
     /// Its permit for this version, and for how long this leader has known it.
     pub permit: Option<(HostPermit, Duration)>,
 }
@@ -65,6 +72,11 @@ enum HostProgress {
 impl RolloutHost {
     fn runs(&self, number: u64) -> bool {
         self.report.runs.is_some_and(|(runs, _)| runs == number)
+    }
+
+    /// Whether the host shows that the version works.
+    fn is_proof(&self, progress: &HostProgress) -> bool {
+        *progress == HostProgress::Verified && !self.service.is_out_of_service()
     }
 
     fn group(&self, number: u64) -> Option<&str> {
@@ -118,8 +130,9 @@ impl RolloutHost {
 struct RolloutPlanner<'r> {
     manifest: &'r DeployManifest,
     hosts: Vec<(&'r RolloutHost, HostProgress)>,
-    /// The groups in which a host passed verification.
+    /// The groups in which a host passed verification, and is in service. A host that gets no requests proves little.
     verified_groups: BTreeSet<&'r str>,
+    pools: ServicePools<'r>,
     step: RolloutStep,
 }
 
@@ -165,7 +178,7 @@ pub fn apply_decision(
         (DeployDecision::Stop, RolloutState::Stopped) => {
             return Err(format!("the deploy of version {number} is already stopped: {}", rollout.why));
         }
-        (DeployDecision::Continue, RolloutState::InProgress) => {
+        (DeployDecision::Continue, RolloutState::InProgress) if !rollout.awaits_operator() => {
             return Err(format!("the deploy of version {number} is already in progress"));
         }
         (DeployDecision::Stop, _) => (RolloutState::Stopped, format!("requested by {by}")),
@@ -178,6 +191,7 @@ pub fn apply_decision(
             if rollout.wave == DeployWave::Canary && planner.canary().is_none_or(is_unavailable) {
                 planner.step.rollout.wave = DeployWave::Tenth;
             }
+            planner.step.rollout.planned_stop = rollout.planned_stop.and(Some(PlannedStop::Passed));
             (RolloutState::InProgress, String::new())
         }
     };
@@ -189,12 +203,16 @@ pub fn apply_decision(
 impl<'r> RolloutPlanner<'r> {
     fn new(manifest: &'r DeployManifest, rollout: &Rollout, hosts: &'r [RolloutHost], rollout_age: Duration) -> Self {
         let hosts: Vec<_> = hosts.iter().map(|host| (host, host.progress(manifest, rollout_age))).collect();
-        let verified = hosts.iter().filter(|(_, progress)| *progress == HostProgress::Verified);
+        let verified = hosts.iter().filter(|(host, progress)| host.is_proof(progress));
         let verified_groups = verified.filter_map(|&(host, _)| host.group(manifest.number)).collect();
+        let pools = ServicePools::new(
+            hosts.iter().map(|(host, progress)| (&*host.name, &host.service, *progress == HostProgress::Active)),
+        );
         Self {
             manifest,
             hosts,
             verified_groups,
+            pools,
             step: RolloutStep { rollout: rollout.clone(), permits: BTreeMap::new() },
         }
     }
@@ -240,9 +258,16 @@ impl<'r> RolloutPlanner<'r> {
         if !self.step.permits.is_empty() {
             return (RolloutState::InProgress, String::new());
         }
+        if self.step.rollout.planned_stop == Some(PlannedStop::Reached) {
+            return (RolloutState::InProgress, String::new());
+        }
         if self.step.rollout.wave == DeployWave::Canary {
             match self.canary().cloned() {
-                Some((host, HostProgress::Ready)) => self.grant(host),
+                Some((host, HostProgress::Ready)) => match self.turn(host) {
+                    Turn::Now => self.grant(host),
+                    Turn::AfterPeers => {}
+                    Turn::LastServing(why) => return self.stop_before(host, why),
+                },
                 Some((_, HostProgress::Pending | HostProgress::Active)) => {}
                 Some((host, HostProgress::Skipped(why))) if host.permit.is_none() => {
                     return (RolloutState::Halted, why);
@@ -263,16 +288,60 @@ impl<'r> RolloutPlanner<'r> {
         }
         while self.step.rollout.wave != DeployWave::Canary {
             self.grant_wave();
-            if !self.step.permits.is_empty()
-                || self.count(&HostProgress::Active) + self.count(&HostProgress::Pending) > 0
-            {
+            let is_busy = |(host, progress): &(&RolloutHost, HostProgress)| {
+                *progress == HostProgress::Active || (*progress == HostProgress::Pending && self.may_start(host))
+            };
+            if !self.step.permits.is_empty() || self.hosts.iter().any(is_busy) {
                 break;
             } else if self.step.rollout.wave == DeployWave::Rest {
-                return self.conclusion();
+                return self.end_of_permits();
             }
             self.step.rollout.wave = DeployWave::Rest;
         }
         (RolloutState::InProgress, String::new())
+    }
+
+    /// Whether the manifest's `stop_after` lets a host start now.
+    fn may_start(&self, host: &RolloutHost) -> bool {
+        match &self.manifest.stop_after {
+            _ if self.step.rollout.planned_stop.is_some() => true,
+            None => true,
+            Some(StopAfter::Canary) => self.verified_groups.is_empty(),
+            Some(StopAfter::Hosts(hosts)) => hosts.matches(&host.name, &host.report.labels),
+        }
+    }
+
+    /// Whether a host can go without taking the last instance of a service away.
+    fn turn(&self, host: &RolloutHost) -> Turn {
+        let Some(offer) = host.report.offer_of(self.manifest.number) else { return Turn::Now };
+        match self.pools.turn(&host.name, &host.service, &offer.interrupts) {
+            Turn::LastServing(_) if self.step.rollout.last_serving.contains(&host.name) => Turn::Now,
+            turn => turn,
+        }
+    }
+
+    fn stop_before(&mut self, host: &RolloutHost, why: String) -> (RolloutState, String) {
+        self.step.rollout.last_serving.insert(host.name.clone());
+        (RolloutState::Stopped, why)
+    }
+
+    /// Decides what follows when no host is active, and none can get a permit.
+    fn end_of_permits(&mut self) -> (RolloutState, String) {
+        for host in self.ready_hosts() {
+            if let Turn::LastServing(why) = self.turn(host) {
+                return self.stop_before(host, why);
+            }
+        }
+        let conclusion = self.conclusion();
+        // An offline host counts too, because it would catch up with a completed version.
+        let has_later_hosts = self.hosts.iter().any(|(host, _)| host.permit.is_none() && !self.may_start(host));
+        if conclusion.0 == RolloutState::Done && has_later_hosts {
+            self.step.rollout.planned_stop = Some(PlannedStop::Reached);
+            // The later hosts start with a small wave.
+            self.step.rollout.wave = DeployWave::Tenth;
+            return (RolloutState::InProgress, String::new());
+        }
+        conclusion
     }
 
     /// A rollout completes only if at least one host is verified, or if no host failed or was skipped.
@@ -295,7 +364,8 @@ impl<'r> RolloutPlanner<'r> {
         }
     }
 
-    fn grant(&mut self, host: &RolloutHost) {
+    fn grant(&mut self, host: &'r RolloutHost) {
+        self.pools.start(&host.name, &host.service);
         let (number, wave) = (self.manifest.number, self.step.rollout.wave);
         let group = host.group(number).unwrap_or_default().to_owned();
         let has_short_soak =
@@ -304,18 +374,19 @@ impl<'r> RolloutPlanner<'r> {
     }
 
     /// How many hosts of a group may be active. If later hosts get a shorter soak, they wait until one host of their
-    /// group is verified.
-    fn places_in_group(&self, group: &str, size: usize) -> usize {
+    /// group is verified. Each peer of `host` that is out of service takes a place.
+    fn places_in_group(&self, host: &RolloutHost, group: &str, size: usize) -> usize {
         let waits_for_first_host =
             self.manifest.policy.later_soak_ms.is_some() && !self.verified_groups.contains(group);
-        if waits_for_first_host { 1 } else { (size / 4).max(1) }
+        if waits_for_first_host { 1 } else { (size / 4).saturating_sub(self.pools.peers_down(&host.service)).max(1) }
     }
 
     /// The hosts that are ready, and do not wait for the operator's login on another host of their group.
     fn ready_hosts(&self) -> Vec<&'r RolloutHost> {
         let logins = &self.step.rollout.logins.hosts;
-        let unfinished = self.hosts.iter().filter(|(_, progress)| {
+        let unfinished = self.hosts.iter().filter(|(host, progress)| {
             matches!(progress, HostProgress::Pending | HostProgress::Ready | HostProgress::Active)
+                && self.may_start(host)
         });
         let unfinished: BTreeSet<_> = unfinished.map(|(host, _)| &host.name).collect();
         let open = logins.iter().filter(|(_, host)| unfinished.contains(host));
@@ -325,7 +396,8 @@ impl<'r> RolloutPlanner<'r> {
             host.group(self.manifest.number).is_none_or(|group| !waiting.contains(group))
                 || logins.values().any(|name| *name == host.name)
         };
-        let ready = self.hosts.iter().filter(|(_, progress)| *progress == HostProgress::Ready);
+        let ready =
+            self.hosts.iter().filter(|(host, progress)| *progress == HostProgress::Ready && self.may_start(host));
         ready.map(|(host, _)| *host).filter(may_go).collect()
     }
 
@@ -341,19 +413,20 @@ impl<'r> RolloutPlanner<'r> {
             *sizes.entry(group).or_default() += 1;
             *active.entry(group).or_default() += usize::from(is_active);
             has_master |= is_active && host.is_master;
-            if is_active || *progress == HostProgress::Verified {
+            if is_active || host.is_proof(progress) {
                 tried_groups.insert(group);
                 in_tenth +=
                     usize::from(host.permit.as_ref().is_some_and(|(permit, _)| permit.wave == DeployWave::Tenth));
             }
         }
-        let at_once = if self.count(&HostProgress::Verified) == 0 { 1 } else { (self.hosts.len() / 4).max(1) };
+        let at_once = if self.verified_groups.is_empty() { 1 } else { (self.hosts.len() / 4).max(1) };
         let mut room = at_once.saturating_sub(self.count(&HostProgress::Active)).min(PERMITS_MAX);
         let mut ready = self.ready_hosts();
-        // Hosts with changes come first. Masters come last in the tenth, but first in the last wave, because they can
-        // only go one at a time.
+        // Hosts that are out of service come first, and then those with changes. Masters come last in the tenth, but
+        // first in the last wave, because they can only go one at a time.
         ready.sort_by_key(|host| {
             (
+                !host.service.is_out_of_service(),
                 host.report.offer_of(number).is_none_or(|offer| offer.changes == 0),
                 host.is_master == is_tenth,
                 &host.name,
@@ -363,14 +436,15 @@ impl<'r> RolloutPlanner<'r> {
             for host in &ready {
                 let group = host.group(number).unwrap_or_default();
                 let is_wanted = if wants_new_groups {
-                    !tried_groups.contains(group)
+                    !tried_groups.contains(group) || host.service.is_out_of_service()
                 } else {
                     !is_tenth || in_tenth < self.hosts.len().div_ceil(10)
                 };
                 let has_place = room > 0
-                    && active[group] < self.places_in_group(group, sizes[group])
+                    && active[group] < self.places_in_group(host, group, sizes[group])
                     && !(has_master && host.is_master);
-                if is_wanted && has_place && !self.step.permits.contains_key(&host.name) {
+                if is_wanted && has_place && !self.step.permits.contains_key(&host.name) && self.turn(host) == Turn::Now
+                {
                     self.grant(host);
                     tried_groups.insert(group);
                     *active.entry(group).or_default() += 1;

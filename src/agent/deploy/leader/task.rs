@@ -69,6 +69,7 @@ impl HostPresence {
                 is_master: self.masters.contains(&name),
                 silent: self.silent.get(&name).copied().unwrap_or(unknown),
                 permit: stored.permit().filter(|it| it.number == number).map(|it| (it, permit_age(&name))),
+                service: stored.service(&report),
                 report,
                 name,
             })
@@ -209,6 +210,13 @@ async fn step(
     match (matches!(effect, CommandEffect::Txn { held: true, .. }), rollout.state) {
         (true, RolloutState::Done) => {
             tracing::info!("deploy: version {} of {} is complete", rollout.number, Escaped(&name))
+        }
+        (true, RolloutState::InProgress) if rollout.awaits_operator() => {
+            tracing::info!(
+                "deploy: version {} of {} is waiting for `mgmt deploy continue`",
+                rollout.number,
+                Escaped(&name)
+            )
         }
         (true, RolloutState::Stopped) => {
             tracing::warn!(

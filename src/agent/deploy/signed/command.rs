@@ -4,7 +4,7 @@ use mgmt_site::host_choice::HostSelector;
 use serde::{Deserialize, Serialize};
 
 use super::keys::KeyRight;
-use super::manifest::BundleId;
+use super::manifest::{BundleId, ServiceRestart};
 use super::text::SignedKind;
 use crate::action::{HostAction, Permission};
 use crate::content_hash::ContentHash;
@@ -40,6 +40,9 @@ pub enum OperatorAction {
         /// What other hosts would share differently. 0.3.0 rejects the command unless this is empty.
         #[serde(default, skip_serializing_if = "SharedChanges::is_empty")]
         shared: SharedChanges,
+        /// The version's rolling restart. 0.3.0 rejects the command if it has one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restart: Option<ServiceRestart>,
     },
     /// Pause resources, or else everything.
     Pause { targets: Vec<String>, length_ms: u64, message: Option<String> },
@@ -95,7 +98,7 @@ impl From<HostAction> for OperatorAction {
 
 impl OperatorAction {
     pub const fn plan(files: Option<BundleId>, guards: bool) -> Self {
-        Self::Plan { files, guards, shared: SharedChanges::new() }
+        Self::Plan { files, guards, shared: SharedChanges::new(), restart: None }
     }
 
     /// The action on a host that it carries, in either spelling.

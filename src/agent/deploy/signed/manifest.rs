@@ -1,5 +1,7 @@
 //! The manifest: one version of a site, with the rules of its deploy.
 
+use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
 
 use mgmt_site::host_choice::{HostLabels, HostSelector};
@@ -135,6 +137,42 @@ pub struct VersionRank {
     pub number: u64,
 }
 
+/// Where a rollout waits for `mgmt deploy continue`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StopAfter {
+    /// After the first host that passes verification and is in service.
+    Canary,
+    /// After these hosts, which go first.
+    Hosts(HostSelector),
+}
+
+impl FromStr for StopAfter {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.trim().eq_ignore_ascii_case("canary") { Ok(Self::Canary) } else { text.parse().map(Self::Hosts) }
+    }
+}
+
+impl fmt::Display for StopAfter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Canary => f.write_str("the canary"),
+            Self::Hosts(hosts) => write!(f, "the hosts that match {hosts}"),
+        }
+    }
+}
+
+/// A rolling restart. Its version has the same files as the one before.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceRestart {
+    /// The name of an `svc` resource, or of its unit.
+    pub service: String,
+    pub hosts: HostSelector,
+}
+
 /// One version of a site.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -166,6 +204,12 @@ pub struct DeployManifest {
     pub policy: DeployPolicy,
     /// The resources whose removals beyond the limit are accepted.
     pub removals: Vec<String>,
+    /// 0.3.0 rejects a manifest that has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_after: Option<StopAfter>,
+    /// 0.3.0 rejects a manifest that has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<ServiceRestart>,
 }
 
 impl DeployManifest {

@@ -131,7 +131,7 @@ async fn a_check_waits_while_joining_and_fails_without_a_mesh() {
     assert_eq!(
         planned,
         Ok(CheckResult::Unknown(
-            "the mesh's store is not available here. `kv` needs a running agent: `mgmt apply` would fail".to_owned()
+            "this plan cannot read the mesh's store. Only a running agent can apply `kv`".to_owned()
         ))
     );
     mesh_handle.set(None);

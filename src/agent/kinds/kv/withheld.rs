@@ -13,6 +13,8 @@ pub(crate) enum Withdrawal {
     /// A `wait` has not used up its `timeout`, which is the patience for a start. The service does not answer anyway.
     UnmetCondition,
     Reboot,
+    /// A service that the entry depends on is being stopped or restarted.
+    Drain,
 }
 
 impl Withdrawal {
@@ -21,6 +23,7 @@ impl Withdrawal {
             Self::Failure => "a dependency is failing",
             Self::UnmetCondition => "a `wait` dependency is not met",
             Self::Reboot => "this host is rebooting",
+            Self::Drain => "a service is restarting",
         }
     }
 }
@@ -28,6 +31,8 @@ impl Withdrawal {
 #[derive(Debug, Default)]
 struct Withheld {
     maps: BTreeMap<Box<str>, Withdrawal>,
+    /// A map is listed once for each drain that holds it.
+    drained: Vec<Box<str>>,
     is_rebooting: bool,
 }
 
@@ -47,7 +52,23 @@ impl WithheldEntries {
     }
 
     pub(super) fn get(&self, map: &str) -> Option<Withdrawal> {
-        self.state().maps.get(map).copied()
+        let state = self.state();
+        state
+            .maps
+            .get(map)
+            .copied()
+            .or_else(|| state.drained.iter().any(|it| **it == *map).then_some(Withdrawal::Drain))
+    }
+
+    pub(crate) fn begin_drain(&self, map: &str) {
+        self.state().drained.push(map.into());
+    }
+
+    pub(crate) fn end_drain(&self, map: &str) {
+        let drained = &mut self.state().drained;
+        if let Some(position) = drained.iter().position(|it| **it == *map) {
+            drained.swap_remove(position);
+        }
     }
 
     /// Returns the maps that were withheld before.

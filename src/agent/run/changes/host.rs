@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use mgmt_base::failure::Failure;
 use mgmt_engine::resource::CheckEffect;
+use mgmt_host::safety::restarts::ServiceDrain as _;
+use mgmt_host::safety::restore_point::interrupted_units;
+use mgmt_resources::kinds::svc::name::exclusive_name;
 use mgmt_resources::remnants::administrators::grants::GrantChanges;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
@@ -82,11 +85,20 @@ impl ChangedHost {
         self.0.pauses.in_force().iter().any(|pause| pause.target == ResourceSelector::Everything)
     }
 
-    /// Waits until the whole host is no longer paused, and stops the graph.
-    pub(in crate::run) async fn stop_graph(&self) {
+    /// Waits until the whole host is no longer paused, and stops the graph. Before that, it drains the services that the
+    /// rollback to the restore point `name` will interrupt.
+    pub(in crate::run) async fn stop_graph(&self, name: &str) {
         while self.is_all_paused() {
             sleep(STANDSTILL_POLL_INTERVAL).await;
         }
+        // The rollback reports a list that cannot be read.
+        let units = block_in_place(|| interrupted_units(&self.0.deploys.directory.path(name))).unwrap_or_default();
+        let services = units.iter().map(|unit| exclusive_name(&unit.name, unit.session));
+        let mut drained = Vec::new();
+        for service in services.filter(|service| self.0.drainer.is_announced(service)) {
+            drained.push(Arc::clone(&self.0.drainer).drain(service, Duration::MAX).await);
+        }
+        self.0.host.safety.restarts.request(None);
         drop(self.0.deploys.switch(SiteSwitch::Clear).await);
     }
 

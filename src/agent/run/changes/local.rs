@@ -427,7 +427,7 @@ impl LocalChange {
         let control = Arc::clone(&self.host.0);
         let reason = open.reason.as_deref().unwrap_or_default();
         tracing::error!("rolling back from version {} of the site: {}", open.version.number, Escaped(reason));
-        self.host.stop_graph().await;
+        self.host.stop_graph(control.applies.store.restore_point()).await;
         self.host.wait_for_cancelled_work().await;
         // A failed command may have had effects too. After a restart, only the plan is known.
         let attempted = control.records.change_log.attempted();

@@ -148,10 +148,12 @@ impl AgentControlHandler {
             OperatorAction::Plan { files: None, .. } => {
                 self.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
-            OperatorAction::Plan { files: Some(bundle), guards, shared } => {
+            OperatorAction::Plan { files: Some(bundle), guards, shared, restart } => {
+                let terms =
+                    super::planning::PlanTerms { shared: Some(shared), restart: restart.as_ref(), guards: *guards };
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.to_string())?;
                 let plan = self
-                    .plan_version(*bundle, command.fingerprints(), shared, *guards, reader)
+                    .plan_version(*bundle, command.fingerprints(), terms, reader)
                     .await
                     .map_err(|failure| failure.to_string());
                 self.deploys.tidy(node).await;

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::change::checks::run_check;
 use crate::change::login_groups::LoginGroups;
-use crate::change::machine::{ChangeEvent, HostStep, VerificationSample};
+use crate::change::machine::{ChangeEvent, ChangeStage, HostStep, VerificationSample};
 use crate::change::verification::ResourceHealth;
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
@@ -67,6 +67,8 @@ struct DeployExecutor {
     claimed_access: AccessEffects,
     /// The failure of a health check that cannot fail the version, because the version only revokes access.
     excused_check: Option<String>,
+    /// The last version whose rolling restart this process has begun.
+    restarted_for: Option<ContentHash>,
 }
 
 /// Runs until it is dropped.
@@ -85,6 +87,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         planned_access: BTreeMap::new(),
         claimed_access: AccessEffects::default(),
         excused_check: None,
+        restarted_for: None,
     };
     loop {
         let state = if control.deploys.applies_versions { control.deploys.state() } else { HostDeployState::default() };
@@ -119,6 +122,7 @@ impl DeployExecutor {
         match action {
             DeployAction::AwaitOffer(delay) => {
                 self.events = None;
+                control.host.safety.restarts.request(None);
                 deploys.retry.lock().take_if(|it| *it == RetryRequest::Begun && delay != Some(Duration::ZERO));
                 return self.follower.await_offer(delay).await;
             }
@@ -170,6 +174,7 @@ impl DeployExecutor {
             HostStep::ArmRescue => self.host.arm_rescue().await?,
             HostStep::DisarmRescue => self.host.disarm_rescue().await,
             HostStep::Sample(delay) => {
+                self.begin_restart()?;
                 return Ok(DeployEvent::Sampled(Box::new(self.sample(&self.verification(), delay).await)));
             }
             HostStep::RetryFailed => self.retry_failed(&self.verification()),
@@ -257,6 +262,7 @@ impl DeployExecutor {
         let (control, deploys) = (&self.control, &self.control.deploys);
         self.claimed_access = self.planned_access.get(&manifest.hash()).cloned().unwrap_or_default();
         self.excused_check = None;
+        self.restarted_for = None;
         // A new host had nothing revoked. The warning waits until a right is in effect.
         if manifest.is_rollback() && deploys.state().has_version() {
             block_in_place(|| deploys.directory.restored_access().add_manual_rollback(&self.claimed_access));
@@ -329,6 +335,25 @@ impl DeployExecutor {
             control.records.index().inputs.readers_of(&control.deploys.directory.path("site"), files);
         self.with_new_sources.retain(|id| !changed.contains(id));
         DeployEvent::Loaded { changed: changed.iter().map(Id::to_string).collect(), problem: loaded.err() }
+    }
+
+    /// Begins the version's rolling restart. An agent that crashed while applying the version begins it again.
+    fn begin_restart(&mut self) -> Result<(), Failure> {
+        let control = &self.control;
+        let state = control.deploys.state();
+        let Some(VersionVerification { manifest, .. }) = &state.verification else { return Ok(()) };
+        let is_due = state.stage() == Some(ChangeStage::Applying) && self.restarted_for != Some(manifest.hash());
+        let (Some(restart), true) = (&manifest.restart, is_due) else { return Ok(()) };
+        self.restarted_for = Some(manifest.hash());
+        let index = control.records.index();
+        let Some(service) = control.restarted_service(restart, &index) else { return Ok(()) };
+        // A rollback cannot undo a restart. It would only restart the service again.
+        if state.runs.as_ref().is_some_and(|runs| runs.files == manifest.files) {
+            self.host.close_restore_point();
+        }
+        control.host.safety.restarts.request(service.object.as_deref().map(str::to_owned));
+        control.engine.refresh(|id| *id == service.id.0);
+        control.deploys.save(&StateChange::RemoveFromBaseline([service.id.0.to_string()].into()))
     }
 
     async fn sample(
@@ -436,7 +461,7 @@ impl DeployExecutor {
         let why = deploys.state().last_applied.map(|offer| offer.why).unwrap_or_default();
         tracing::error!("deploy: rolling back from version {} {}", verification.manifest.number, Escaped(&why));
         *deploys.offer.lock() = None;
-        self.host.stop_graph().await;
+        self.host.stop_graph(RESTORE_POINT).await;
         if let Some(node) = deploys.mesh.node() {
             self.follower.report(&node, verification.manifest.site).await;
         }

@@ -32,6 +32,8 @@ use crate::prune::AccessEffects;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::history::entry::HistoryEntry;
 
+use super::planning::{PlanReader, PlanTerms, first_names};
+
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before the host looks again at a late failure, and at paths that it could not restore.
@@ -287,9 +289,8 @@ impl SiteFollower {
                 .plan_version(
                     manifest.files,
                     manifest.fingerprints(),
-                    &Default::default(),
-                    false,
-                    super::planning::PlanReader::Other,
+                    PlanTerms { restart: manifest.restart.as_ref(), ..PlanTerms::default() },
+                    PlanReader::Other,
                 )
                 .await
                 .map_err(|failure| failure.to_string())?;
@@ -305,6 +306,7 @@ impl SiteFollower {
             changes: plan.changes,
             group: plan.group,
             why: String::new(),
+            interrupts: plan.interrupts,
             unverified: Unverified::default(),
             notes: VerificationNotes {
                 unloaded_sshd_config: plan.unloaded_sshd_config,
@@ -317,9 +319,11 @@ impl SiteFollower {
 
     fn own_report(&self, node: &Node, site: ContentHash) -> HostReport {
         let deploys = &self.control.deploys;
+        let exchange = self.control.exchange_report.graph_exchange();
         let standing = HostAttributes {
             labels: self.control.options().site.facts.labels,
             pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },
+            announces: first_names(exchange.health_entries.iter().map(|(_, map)| map.to_string())),
             lack: self.lack(),
         };
         deploys.state().report(site, deploys.offer.lock().clone(), standing)

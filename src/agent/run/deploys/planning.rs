@@ -2,6 +2,7 @@
 
 mod disclosure;
 mod forecast;
+mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -28,7 +29,7 @@ use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::deploy::host::labels::change_labels;
 use crate::deploy::messages::{HostPlan, PlanAdditions, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::{LabelChanges, SHARED_BYTES_MAX, SharedChanges};
-use crate::deploy::signed::manifest::BundleId;
+use crate::deploy::signed::manifest::{BundleId, ServiceRestart};
 use crate::kinds::{KINDS, is_command};
 use crate::plan::entries::{PlanEntry, PlanMark};
 use crate::plan::{
@@ -53,7 +54,17 @@ const PATTERNS_BYTES_MAX: usize = 16 << 10;
 /// The room that the disk needs besides that for copies, and for the copy of the program.
 const ROOM_BYTES_MIN: u64 = 16 << 20;
 
-fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
+/// What a plan assumes besides the files.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PlanTerms<'t> {
+    /// The changes of other hosts that count as made.
+    pub(super) shared: Option<&'t SharedChanges>,
+    pub(super) restart: Option<&'t ServiceRestart>,
+    /// Whether new guards may run.
+    pub(super) guards: bool,
+}
+
+pub(super) fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     names.into_iter().take(NAMES_MAX).map(|name| printable(&name)).collect()
 }
 
@@ -173,24 +184,23 @@ impl AgentControlHandler {
             changed: None,
             access: None,
             values: BTreeMap::new(),
+            restarted: None,
         };
         let plan = self.plan_graph(&planned, &[], true, reader).await?;
         Ok(disclosure::fit(plan.with_remnants(&block_in_place(|| self.pruner.remnants()))))
     }
 
-    /// The plan for a version whose files are here. `keys` are the fingerprints of its operators. It takes the changes
-    /// in `shared` as made.
+    /// The plan for a version whose files are here. `keys` are the fingerprints of its operators.
     pub(super) async fn plan_version(
         &self,
         bundle: BundleId,
         keys: Vec<String>,
-        shared: &SharedChanges,
-        guards: bool,
+        terms: PlanTerms<'_>,
         reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
         let given =
             PruneOptions { operator: Operator { account: None, keys }, ..self.prune_options(PruneOptions::default()) };
-        self.plan_files(Some(bundle), self.options(), given, shared, guards, reader).await
+        self.plan_files(Some(bundle), self.options(), given, terms, reader).await
     }
 
     /// The plan for the graph that runs, with other labels.
@@ -200,7 +210,7 @@ impl AgentControlHandler {
         options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(labels).collect();
         let given = self.prune_options(PruneOptions { occasion: Occasion::Labels, ..PruneOptions::default() });
         let files = self.deploys.state().active().map(|manifest| manifest.files);
-        self.plan_files(files, options, given, &SharedChanges::new(), false, reader).await
+        self.plan_files(files, options, given, PlanTerms::default(), reader).await
     }
 
     /// Without files, it plans the host's own graph.
@@ -209,8 +219,7 @@ impl AgentControlHandler {
         bundle: Option<BundleId>,
         mut options: AssembleOptions,
         given: PruneOptions,
-        shared: &SharedChanges,
-        guards: bool,
+        terms: PlanTerms<'_>,
         reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
         let (_planning, directory) = (self.deploys.planning.lock().await, &self.deploys.directory);
@@ -224,7 +233,9 @@ impl AgentControlHandler {
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
         options.site.later_move = Some([absolute(&top), absolute(&directory.path("site"))]);
         let mut site = choice.source.open();
-        let mut assembled = block_in_place(|| self.assemble_with_mesh(&mut site, &options, shared));
+        let mut assembled = block_in_place(|| {
+            self.assemble_with_mesh(&mut site, &options, terms.shared.unwrap_or(&SharedChanges::new()))
+        });
         let graph = site.path().and_then(|path| path.strip_prefix(absolute(&top)).ok());
         let given = PruneOptions {
             applied_as: graph.map(|it| Path::new(&absolute(&directory.path("site"))).join(it)),
@@ -251,8 +262,12 @@ impl AgentControlHandler {
                     changed,
                     access,
                     values: assembled.expansion.used_values(),
+                    restarted: terms
+                        .restart
+                        .and_then(|restart| self.restarted_service(restart, &index))
+                        .map(|it| it.id.0.clone()),
                 };
-                self.plan_graph(&planned, &[owner], guards, reader).await?
+                self.plan_graph(&planned, &[owner], terms.guards, reader).await?
             }
             None => {
                 let errors = assembled.problems.shown().iter().filter(|problem| problem.severity == Severity::Error);
@@ -341,7 +356,8 @@ impl AgentControlHandler {
         let paused = paused_vertices(&self.pauses.in_force(), index);
         let input =
             PlanInput { guards, earlier, waiting: exchange.waiting.clone(), paused, values: planned.values.clone() };
-        let plan = plan_graph(graph, &input).await;
+        let mut plan = plan_graph(graph, &input).await;
+        planned.describe_restart(&mut plan.results);
         let forecast = planned.forecast(&plan.results, &present, &self.deploys.state().baseline(present.values()));
         let verdict = verdict(&forecast, Consumer::Verification);
         let [unverified, lacking] = [Grade::Unverified, Grade::Unmet]
@@ -383,6 +399,8 @@ impl AgentControlHandler {
             gains_access: first_names(review.effects.gains()).into_iter().collect(),
             access: review.effects,
             entries: Some(entries),
+            interrupts: first_names(planned.interrupted(&plan.results).flat_map(|it| self.drainer.maps_of(it))),
+            restarts: planned.restarted.is_some(),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
         })
     }
@@ -410,15 +428,19 @@ impl AgentControlHandler {
     ) -> Result<(EarlierRuns, BTreeSet<Id>), Failure> {
         let graph = planned.graph;
         let is_new = planned.changed.is_some();
-        let earlier = block_in_place(|| EarlierRuns::load(&self.state_dir, owners, graph, Some(&self.engine)))?;
+        let mut earlier = block_in_place(|| EarlierRuns::load(&self.state_dir, owners, graph, Some(&self.engine)))?;
+        earlier.refreshes.extend(planned.restarted.clone());
         let difference = diff_graphs(&self.engine.graph(), graph);
         let kept =
             graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
         let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
         let is_wrong = |id: &Id| present.get(id).is_some_and(ResourceFacts::is_wrong);
         let is_postponed = |id: &Id| self.pauses.is_paused(id) || present[id].reason == Some(Reason::UpgradeHold);
-        let old_failures: BTreeSet<Id> =
-            kept.iter().filter(|id| is_new && is_wrong(id) && !is_postponed(id)).cloned().collect();
+        let old_failures: BTreeSet<Id> = kept
+            .iter()
+            .filter(|id| is_new && is_wrong(id) && !is_postponed(id) && planned.restarted.as_ref() != Some(id))
+            .cloned()
+            .collect();
         let is_settled =
             |id: &Id| old_failures.contains(id) || (!earlier.refreshes.contains(id) && (is_new || !is_wrong(id)));
         let mut settled: BTreeSet<_> =

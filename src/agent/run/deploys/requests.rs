@@ -199,7 +199,17 @@ async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
         let labels = node.store.read(|keyspace| SiteRecords { keyspace, site }.labels(&name, &report));
         let silent_ms = presence.silent.get(&name).and_then(|silent| u64::try_from(silent.as_millis()).ok());
         let is_master = presence.masters.contains(&name);
-        Some((name, SiteHost { permit: stored.permit(), labels, is_master, silent_ms, report }))
+        Some((
+            name,
+            SiteHost {
+                permit: stored.permit(),
+                labels,
+                is_master,
+                silent_ms,
+                service: stored.service(&report),
+                report,
+            },
+        ))
     };
     let hosts = stored.iter().filter_map(host).collect();
     SiteSnapshot { keys, manifests, rollout, hosts, is_unconfirmed: !is_confirmed }

@@ -16,6 +16,7 @@ use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::node::Node;
 use mgmt_store::model::event::LeaseId;
 
+use crate::drain::Drainer;
 use crate::exchange::ExchangeReport;
 use crate::kinds::kv::{Withdrawal, WithheldEntries};
 
@@ -23,8 +24,6 @@ use crate::kinds::kv::{Withdrawal, WithheldEntries};
 const ROUND: Duration = Duration::from_millis(1500);
 /// Longer than the lease of an entry, which is no longer renewed.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time for a load balancer to write its list and reload, before the service goes down.
-const COLLECTOR_TIME: Duration = Duration::from_secs(5);
 
 /// Runs until it is dropped. `graph_changed` ends the sleep of a graph without such entries.
 pub(super) async fn keep_alive(
@@ -64,8 +63,13 @@ fn problem_before(engine: &Engine, id: &Id) -> Option<Withdrawal> {
     failure.or_else(|| engine.is_behind_unmet_condition(id).then_some(Withdrawal::UnmetCondition))
 }
 
-/// Has all entries withdrawn, and returns when other hosts have had the time to follow.
-pub(in crate::run) async fn withdraw_for_reboot(host: &HostServices, report: &ExchangeReport, node: &Node) {
+/// Has all entries withdrawn, and returns when that has taken effect.
+pub(in crate::run) async fn withdraw_for_reboot(
+    host: &HostServices,
+    report: &ExchangeReport,
+    drainer: &Drainer,
+    node: &Node,
+) {
     WithheldEntries::of(host).set_rebooting(true);
     let exchange = report.graph_exchange();
     if exchange.health_entries.is_empty() {
@@ -78,11 +82,11 @@ pub(in crate::run) async fn withdraw_for_reboot(host: &HostServices, report: &Ex
         }
     };
     if tokio::time::timeout(WITHDRAWAL_TIMEOUT, withdrawn).await.is_err() {
-        tracing::warn!(
+        return tracing::warn!(
             "reboot: the mesh has not confirmed that the entries of this host are withdrawn; they will expire"
         );
     }
-    tokio::time::sleep(COLLECTOR_TIME).await;
+    drainer.wait_for_effect(node, node.store.revision()).await;
 }
 
 fn lease_of(node: &Node, map: &str) -> Option<LeaseId> {

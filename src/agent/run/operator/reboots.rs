@@ -267,7 +267,7 @@ impl RebootTask {
         }
         let host = &self.control.host;
         if let Some(node) = self.mesh.node() {
-            withdraw_for_reboot(host, &self.control.exchange_report, &node).await;
+            withdraw_for_reboot(host, &self.control.exchange_report, &self.control.drainer, &node).await;
             // That took seconds. The graph is not asked again: if it collects these entries, each withdrawal would call
             // the reboot off.
             let facts = RebootFacts { unready: self.other_work().await, ..self.gather(resource, Some(&node)).await? };

@@ -118,6 +118,11 @@ pub const DEPLOY: ProseTopic = ProseTopic {
         key_doc("site", "", "The site name. Prevents deploying this directory to the wrong site."),
         key_doc("first", "", "Canary candidates: names, patterns or labels."),
         key_doc(
+            "stop_after",
+            "",
+            "`canary`, or the hosts that go first. The deploy then waits for `mgmt deploy continue`.",
+        ),
+        key_doc(
             "soak",
             "2m",
             "How long each host must stay healthy. If unset, hosts after their group's canary need only 15s.",

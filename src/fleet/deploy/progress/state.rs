@@ -54,6 +54,9 @@ pub fn headline(snapshot: &SiteSnapshot) -> String {
     match rollout.state {
         RolloutState::Done if number == 0 => "no version yet".to_owned(),
         RolloutState::Done => format!("version {number} is deployed: {share}"),
+        RolloutState::InProgress if rollout.awaits_operator() => {
+            format!("version {number} is waiting for `mgmt deploy continue`: {share}")
+        }
         RolloutState::InProgress => format!("version {number} is in progress: {share}"),
         RolloutState::Halted => format!("version {number} was halted after updating {share}: {why}"),
         RolloutState::Stopped => format!("version {number} stopped after updating {share}: {why}"),

@@ -60,6 +60,7 @@ pub(super) fn totals(snapshot: &SiteSnapshot) -> StatusLine {
     };
     let (tone, mark) = match snapshot.rollout.state {
         RolloutState::Done => (if good == hosts { Tone::Success } else { Tone::Warning }, "Deploy complete"),
+        _ if snapshot.rollout.awaits_operator() => (Tone::Active, "Deploy waiting"),
         _ => (Tone::Failure, "Deploy stopped"),
     };
     StatusLine::new(tone, mark, format!(": {}. {state}.", counts.collect::<Vec<_>>().join(", ")))
@@ -84,13 +85,15 @@ pub(super) fn reasons(snapshot: &SiteSnapshot) -> Vec<String> {
             lines.push("Waiting hosts catch up only after you fix the cause.".to_owned());
         }
         return lines;
+    } else if rollout.awaits_operator() {
+        return Vec::new();
     }
     let failed = hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack]);
     let is_shown = rollout.why.split_once(' ').is_some_and(|(subject, _)| failed.contains(&subject));
     Vec::from_iter((!is_shown).then(|| format!("Reason: {}", rollout.why)))
 }
 
-/// What to do about a stopped deploy. Only a version that is signed with the current keys can continue.
+/// What to do about a stopped or waiting deploy. Only a version that is signed with the current keys can continue.
 pub(super) fn advice(snapshot: &SiteSnapshot, has_current_keys: bool) -> Vec<String> {
     let SiteSnapshot { rollout, hosts, .. } = snapshot;
     if rollout.state == RolloutState::Done || rollout.abort.is_some() {
@@ -105,7 +108,13 @@ pub(super) fn advice(snapshot: &SiteSnapshot, has_current_keys: bool) -> Vec<Str
     };
     let can_continue = has_current_keys && !has_lockout && hosts.values().any(can_succeed);
     let has_passed = !hosts_with(snapshot, &[HostResult::Updated]).is_empty();
+    let is_spared =
+        |name: &String| hosts.get(name).is_some_and(|it| result_of(it, rollout.number) == HostResult::NotStarted);
     let onward = match &*some_of(hosts_with(snapshot, &[HostResult::RollingBack, HostResult::RolledBack])) {
+        _ if rollout.awaits_operator() => "To update the remaining hosts, run `mgmt deploy continue`.".to_owned(),
+        _ if can_continue && rollout.last_serving.iter().any(is_spared) => {
+            "Bring another host back into service, and then run `mgmt deploy continue`. Continuing now causes the outage.".to_owned()
+        }
         "" if can_continue => "Deploy a new version, or resume with `mgmt deploy continue`.".to_owned(),
         // If the version failed on every host that tried it, continuing would only spread the mistake.
         _ if !can_continue || !has_passed => "Fix the error and deploy again.".to_owned(),

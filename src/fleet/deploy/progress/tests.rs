@@ -1,8 +1,8 @@
 //! What a deploy of version 3 prints for given reports of hosts.
 
 use mgmt_agent::content_hash::ContentHash;
-use mgmt_agent::deploy::records::HostReport;
 use mgmt_agent::deploy::records::HostStage::{Applying, Planned, RolledBack, RollingBack, Verified};
+use mgmt_agent::deploy::records::{HostReport, HostService};
 
 use super::*;
 
@@ -13,7 +13,14 @@ fn site(state: RolloutState, stages: &[HostStage], why: &str) -> SiteSnapshot {
         let runs = Some((if stage == Verified { 3 } else { 2 }, ContentHash::of("")));
         let offer = Some(OfferReport { stage, ..OfferReport::waiting(3, why) });
         let report = HostReport { runs, offer, ..HostReport::default() };
-        SiteHost { report, permit: None, labels: HostLabels::default(), is_master: false, silent_ms: None }
+        SiteHost {
+            report,
+            permit: None,
+            labels: HostLabels::default(),
+            is_master: false,
+            silent_ms: None,
+            service: HostService::default(),
+        }
     };
     let rollout = Rollout { number: 3, state, done: Some(2), why: "b rolled back".to_owned(), ..Rollout::default() };
     let hosts = ('a'..='z').map(String::from).zip(stages.iter().map(host)).collect();

@@ -29,6 +29,10 @@ impl StatusProvider for Agent {
         HostConvergence { converged: true, quiet_ms: Some(7) }
     }
 
+    fn is_following_mesh(&self) -> bool {
+        false
+    }
+
     fn events(&self) -> &Arc<EventHistory> {
         &self.events
     }

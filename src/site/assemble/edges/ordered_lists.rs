@@ -52,5 +52,7 @@ pub(in crate::assemble) fn mark_lists(graph: &mut Graph, vertices: &VertexTable,
         }
         lists.checkpoints.extend(ends);
     }
+    let copiers = vertices.relations.iter().enumerate().filter(|(_, it)| it.copies_from.iter().next().is_some());
+    lists.copiers = copiers.map(|(number, _)| number).collect();
     graph.set_lists(lists);
 }

@@ -134,6 +134,17 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     RestoreOutcome { problems, kept: restorer.kept.take(), occupied, restored, entries: Some(entries), failed }
 }
 
+/// The units that [`restore`] would stop or restart.
+///
+/// # Errors
+/// The list cannot be read.
+pub fn interrupted_units(directory: &Path) -> io::Result<Vec<EarlierUnit>> {
+    let (entries, _) = read_list(&directory.join(LIST_FILE))?;
+    let units = entries.iter().filter_map(|entry| if let EarlierState::Unit(unit) = entry { Some(unit) } else { None });
+    let is_restarted = |unit: &EarlierUnit| entries.contains(&EarlierState::Restarted(unit.name.clone()));
+    Ok(units.filter(|unit| !unit.was_running || is_restarted(unit)).cloned().collect())
+}
+
 fn is_occupied(entry: &EarlierState, result: &io::Result<Vec<String>>) -> bool {
     matches!(entry, EarlierState::Absent(_))
         && result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty)

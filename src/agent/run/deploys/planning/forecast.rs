@@ -22,6 +22,8 @@ pub(super) struct PlannedGraph<'g> {
     pub(super) changed: Option<BTreeSet<Id>>,
     /// What its resources with secrets are made from. Empty for the graph that runs.
     pub(super) values: BTreeMap<Id, UsedValues>,
+    /// The service of the version's rolling restart, if this host takes part.
+    pub(super) restarted: Option<Id>,
     /// What it changes about access, and the relations of its resources; `None` for the graph that runs.
     pub(super) access: Option<(&'g AccessChanges, &'g [ResourceRelations])>,
 }

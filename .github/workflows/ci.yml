@@ -44,6 +44,17 @@ jobs:
     - run: cargo run --locked -- demo
     - run: cargo test --locked --no-fail-fast
 
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+    - uses: actions/checkout@v5
+      with:
+        persist-credentials: false
+    - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
+    - run: cargo install --locked cargo-deny
+    - run: cargo deny --locked check advisories
+
   quick-packages:
     strategy:
       matrix:

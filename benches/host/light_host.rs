@@ -37,7 +37,7 @@ use mgmt_mesh::messages::member_request::{MemberRequest, MemberResponse};
 use mgmt_mesh::messages::peer_query::{HostStatus, PeerQuery, PeerQueryAnswer};
 use mgmt_mesh::replica::{Recipient, send_request, store_proposer};
 use mgmt_store::{HostName, PeerRole, ReplicaProposer, ReplicatedStoreClient, StoreHandle, StoreMachine, StoreWatches};
-use openraft::impls::TokioRuntime;
+use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

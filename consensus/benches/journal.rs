@@ -24,8 +24,8 @@ use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
 use mgmt_consensus::log_store::{LogStore, LogStoreOptions};
 use mgmt_consensus::types::LogEntry;
 use openraft::AsyncRuntime as _;
-use openraft::impls::TokioRuntime;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
+use openraft_rt_tokio::TokioRuntime;
 
 const COMMAND_BYTES: usize = 300;
 /// Entries in a batch, batches in a turn, and number of turns.

@@ -18,8 +18,8 @@ use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
 use mgmt_consensus::log_store::{LogOpenError, LogStore, LogStoreOptions};
 use mgmt_consensus::random::SeededRandom;
 use openraft::AsyncRuntime as _;
-use openraft::impls::TokioRuntime;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
+use openraft_rt_tokio::TokioRuntime;
 
 /// The number of entries that are not purged.
 const KEPT: u64 = 400;

@@ -69,6 +69,10 @@ pub enum Mutant {
     EntryAltered,
     /// A feeder takes a heartbeat of a leader for the confirmation of a quorum.
     LeaderHeardIsFresh,
+    /// A member does not notice that the leader lacks entries that it has applied.
+    LostEntriesIgnored,
+    /// A reopened journal syncs its last frame without writing it again.
+    PageCacheTrusted,
     /// A feeder compares only the index of the position of a host.
     PlaceByIndexOnly,
     /// A feeder leaves out blank entries at the end of its log.

@@ -47,7 +47,7 @@ pub trait Platform: Sized + Send + Sync + 'static {
 pub struct NativePlatform;
 
 impl Platform for NativePlatform {
-    type Runtime = openraft::impls::TokioRuntime;
+    type Runtime = openraft_rt_tokio::TokioRuntime;
     type Disk = crate::disk::files::FsDisk;
     type Transport = crate::quic::QuicTransport;
 

@@ -38,6 +38,7 @@ use crate::limits::RECHECK_INTERVAL;
 use crate::pki;
 
 pub use answers::QuicReply;
+pub use configs::PROVIDER;
 pub use endpoint::Endpoint;
 pub use preauth::{PreauthError, PreauthRequest, PreauthRequests, PreauthResponse};
 pub use throttled_log::LogThrottle;

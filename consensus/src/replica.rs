@@ -27,8 +27,8 @@ pub mod stored_state;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -115,8 +115,10 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     leader_heard_ms: AtomicU64,
     /// Whether a leader was heard since the start. Until then, the leader that the log names may be outdated.
     heard_leader: AtomicBool,
-    /// Notified when a leader is heard after a silence.
-    leader_contact: Notify,
+    /// Set when a leader's message has an older commit position than the applied one. The message may just be late.
+    is_ahead_of_leader: AtomicBool,
+    /// The proof that the group has lost entries that are applied here.
+    divergence: OnceLock<ReplicaFault>,
     /// Whether the disk is full.
     disk_full: AtomicBool,
     /// Set while this leader sends no heartbeats, because no quorum answers it.
@@ -243,7 +245,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// [`ProposeError::NoLeader`] or [`ProposeError::Stopped`].
     pub async fn read_barrier(&self, deadline: Duration) -> Result<u64, ProposeError> {
         let until = Deadline::<G>::of(deadline);
-        let index = loop {
+        let applied = self.last_applied();
+        let (term, index) = loop {
+            let term = self.0.raft.server_metrics().borrow_watched().vote.leader_id.term;
             let answer = match self.leader() {
                 Some((id, _)) if id == self.id() => self.read_here(until.remaining()).await,
                 Some((id, leader)) => {
@@ -252,12 +256,13 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 None => WireAnswer::NotLeader { leader: None },
             };
             match answer {
-                WireAnswer::ReadAt { index } => break index,
+                WireAnswer::ReadAt { index } => break (term, index),
                 // A read changes nothing, so it can be repeated.
                 _ => self.delay_before_retry(&until).await?,
             }
         };
         self.wait_applied(index, until.remaining()).await?;
+        self.check_confirmed_read(applied, term, index)?;
         Ok(index)
     }
 
@@ -594,6 +599,11 @@ async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
             // The leader knows whether this replica may have lost entries.
             replica.ask_membership(&[leader.peer]).await;
         }
+        if replica.0.is_ahead_of_leader.swap(false, Ordering::Relaxed)
+            && let Err(error) = replica.read_barrier(MEMBERSHIP_CHECK_TIMEOUT * 2).await
+        {
+            tracing::debug!(%error, "cannot confirm that the leader has all applied entries");
+        }
         if replica.time_without_leader() >= LEADERLESS_CHECK_INTERVAL && replica.now_ms() >= knocks_at {
             replica.ask_membership(&replica.voter_peers()).await;
             knocks_at = replica.now_ms() + LEADERLESS_CHECK_INTERVAL.as_millis() as u64;
@@ -653,7 +663,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     fn find_fault(&self) -> Option<ReplicaFault> {
         let metrics = self.0.raft.metrics();
         let state = metrics.borrow_watched().running_state.clone();
-        let of_log = self.0.log.fault().map(|fault| fault.cause.fault(&fault));
-        of_log.or_else(|| state.err().map(|fatal| FaultCause::Other.fault(fatal)))
+        let of_log = self.0.log.fault().map(|fault| FaultCause::Other.fault(&fault));
+        self.0.divergence.get().cloned().or(of_log).or_else(|| state.err().map(|fatal| FaultCause::Other.fault(fatal)))
     }
 }

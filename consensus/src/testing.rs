@@ -1,11 +1,17 @@
 //! The platform for tests: virtual time and random numbers from a seed, a simulated disk and an in-memory network, all
 //! in one thread.
 
+mod clock;
+mod runtime;
+mod scheduler;
+mod watch;
+
 use std::future::Future;
 
 use openraft::async_runtime::Instant as _;
-use openraft_rt_sim::{SimInstant, SimRuntime};
 
+pub use self::clock::SimInstant;
+pub use self::runtime::SimRuntime;
 use crate::disk::simulated::SimulatedDisk;
 use crate::platform::Platform;
 use crate::transport::memory::MemoryTransport;

@@ -82,6 +82,8 @@ impl<G: Platform> openraft::RaftTypeConfig for RaftTypes<G> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::impls::ChangeMembers<RaftId, RaftMember>;
     type Payload = Payload;
     type Entry = LogEntry;
     type AsyncRuntime = G::Runtime;
@@ -105,12 +107,12 @@ pub type Vote = openraft::impls::Vote<LeaderId>;
 /// Position of an entry in the log: leader and index.
 pub type LogId = openraft::LogId<CommittedLeaderId>;
 /// Contents of an entry: nothing, a command, or a membership.
-pub type Payload = openraft::EntryPayload<OpaqueBytes, RaftId, RaftMember>;
+pub type Payload = openraft::EntryPayload<OpaqueBytes, Membership>;
 /// An entry of the log.
 pub type LogEntry = openraft::impls::Entry<CommittedLeaderId, Payload>;
 /// The voters and learners. There are two sets of voters during a change.
 pub type Membership = openraft::Membership<RaftId, RaftMember>;
 /// A membership with its position in the log.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, RaftId, RaftMember>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 /// What a snapshot covers: its last entry and the membership at that point.
-pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, RaftId, RaftMember>;
+pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;

@@ -60,7 +60,7 @@ struct Rogue {
 
 impl Rogue {
     fn new(credentials: Option<&TlsCredentials>, protocol: &[u8], window: u32) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mgmt_consensus::quic::PROVIDER.clone();
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()

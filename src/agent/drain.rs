@@ -18,7 +18,7 @@ use mgmt_mesh::control::convergence::wait_for_collectors;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::node::Node;
 use mgmt_store::command::{Compare, Test, Txn, TxnOp};
-use mgmt_store::{Keyspace, Revision, Space, StoreCallError};
+use mgmt_store::{Key, Revision, Space, StoreCallError};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -31,6 +31,8 @@ use dependents::{AnnouncedService, DependentEntry, announced_services};
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long collectors may take to apply a withdrawal.
 const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the last serving host waits for a peer that was drained at the same time.
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for a load balancer to finish its reload, and for open requests to end.
 const GRACE_TIME: Duration = Duration::from_secs(5);
 /// The first and the longest delay between two tests of whether a restarted service is healthy.
@@ -150,8 +152,7 @@ impl Drainer {
         let Some(node) = self.mesh.node() else { return };
         let mut withdrawn_at = None;
         for map in maps.iter().chain(&former_maps) {
-            let result = timeout(WITHDRAWAL_TIMEOUT, withdraw(&node, map)).await;
-            match result.unwrap_or(Err(StoreCallError::Unavailable)) {
+            match self.withdraw_in_turn(&node, map).await {
                 Ok(Withdrawn::At(revision)) => {
                     tracing::info!("drain: withdrew this host from {}, before stopping {service}", Escaped(map));
                     withdrawn_at = Some(revision);
@@ -174,6 +175,25 @@ impl Drainer {
         if let Some(revision) = withdrawn_at {
             self.wait_for_effect(&node, revision).await;
         }
+    }
+
+    /// When all hosts drain at once, as after `deploy abort`, the last one waits until another is serving again.
+    async fn withdraw_in_turn(&self, node: &Node, map: &str) -> Result<Withdrawn, StoreCallError> {
+        let attempt = || async {
+            timeout(WITHDRAWAL_TIMEOUT, withdraw(node, map)).await.unwrap_or(Err(StoreCallError::Unavailable))
+        };
+        let result = attempt().await;
+        if !matches!(result, Ok(Withdrawn::IsLast)) || !self.withheld.had_peer_recently(map) {
+            return result;
+        }
+        tracing::info!("drain: waiting for another host to return to {}", Escaped(map));
+        let has_peer = async {
+            let mut revision = node.store.revision();
+            while other_entry(node, map).is_none() {
+                revision = node.store.changed_since(revision).await;
+            }
+        };
+        if timeout(PEER_TIMEOUT, has_peer).await.is_ok() { attempt().await } else { result }
     }
 
     /// Tests the restarted service again, because the last results describe its previous process.
@@ -202,6 +222,10 @@ impl ServiceDrain for Drainer {
         services.announced.contains_key(service) || services.former_maps.contains_key(service)
     }
 
+    fn skip_drain(&self, service: &str) {
+        self.maps_of(service).iter().for_each(|map| self.withheld.record_undrained_restart(map));
+    }
+
     fn drain(self: Arc<Self>, service: String, limit: Duration) -> BoxedFuture<DrainGuard> {
         let mut services = self.services.lock();
         let former_maps = services.former_maps.remove(&service).unwrap_or_default();
@@ -220,18 +244,22 @@ impl ServiceDrain for Drainer {
     }
 }
 
+/// The entry of some other host in a map.
+pub(crate) fn other_entry(node: &Node, map: &str) -> Option<Key> {
+    let own = node.client.map_entry(map).ok()?;
+    let prefix = format!("{}{map}/", Space::Maps.prefix());
+    node.store.read(|keyspace| keyspace.prefix(&prefix).map(|(key, _)| key).find(|key| **key != own).cloned())
+}
+
 /// Deletes this host's entry, but only while another host has one. Its lease then expires by itself.
 async fn withdraw(node: &Node, map: &str) -> Result<Withdrawn, StoreCallError> {
     let Ok(own) = node.client.map_entry(map) else { return Ok(Withdrawn::WasAbsent) };
-    let prefix = format!("{}{map}/", Space::Maps.prefix());
-    let find_other =
-        |keyspace: &Keyspace| keyspace.prefix(&prefix).map(|(key, _)| key).find(|key| **key != own).cloned();
     loop {
         if node.store.read(|keyspace| keyspace.get(own.as_str()).is_none()) {
             return Ok(Withdrawn::WasAbsent);
         }
         let before = node.store.revision();
-        let Some(other) = node.store.read(find_other) else { return Ok(Withdrawn::IsLast) };
+        let Some(other) = other_entry(node, map) else { return Ok(Withdrawn::IsLast) };
         let txn = Txn {
             compare: vec![Compare::Key(other, Test::Present(true))],
             then: vec![TxnOp::Delete { key: own.clone() }],

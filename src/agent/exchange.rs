@@ -4,10 +4,11 @@
 //! It runs beside the engine, on the runtime of the mesh. It never ends a run, and the graph never waits for the mesh
 //! to start: the cached exports are used until newer ones are known. This module must not know what a resource is.
 
-mod announcements;
 mod cache;
 pub mod cache_file;
 pub mod embed_sources;
+mod owners;
+mod publication;
 pub mod report;
 pub mod semaphores;
 pub mod state;
@@ -28,6 +29,7 @@ use cache_file::ExportCacheFile;
 use state::VersionedExports;
 
 pub use cache::{ExportCache, persist_changes};
+pub use owners::ExportOwner;
 pub use report::ExchangeReport;
 pub use state::{Announcements, ExchangeState, PublishState};
 pub use sync::ExchangeSync;

@@ -25,6 +25,7 @@ use mgmt_host::Machine;
 use mgmt_host::system::packages::Conffiles;
 use mgmt_site::assemble::UsedValues;
 
+use crate::exchange::embed_sources::ExportFailure;
 use certain::{dependencies, predict_all};
 use files::PlannedFile;
 use predict::predict;
@@ -32,6 +33,9 @@ use predict::predict;
 pub use earlier::{EarlierRuns, agent_fingerprint, takes_agents_answer};
 pub use predict::{PlanAnswer, PlannedResult};
 pub use provisional::{Condition, Provisional};
+
+/// Follows the description of a refresh that nothing in the plan causes.
+pub(crate) const UNFINISHED_REFRESH: &str = "; an earlier run did not finish this refresh";
 
 /// What a plan has to know besides the graph and the host.
 #[derive(Debug, Default)]
@@ -44,6 +48,8 @@ pub struct PlanInput {
     pub paused: PausedVertices,
     /// What the resources with secrets are made from.
     pub values: BTreeMap<Id, UsedValues>,
+    /// The exports that could not be published now.
+    pub failed_exports: Vec<ExportFailure>,
 }
 
 /// What would happen to the vertices of a graph, by number.
@@ -136,9 +142,16 @@ pub async fn plan_graph(graph: &Graph, input: &PlanInput) -> Plan {
         }
         all_files.extend(files);
     }
+    let export_warning = |failure: &ExportFailure| match &failure.missing_source {
+        Some(source) if all_files.iter().any(|file| file.is_at(source)) => None,
+        Some(_) => Some(format!("{failure}. Unless a resource creates that file, the export fails")),
+        None => Some(format!("{failure}. The export would fail")),
+    };
+    let mut warnings = Vec::from_iter(input.failed_exports.iter().filter_map(export_warning));
     let conffile_problem = note_conffiles(all_files).await.err();
     conffile_problem.inspect(|fault| tracing::warn!("cannot tell which files are conffiles: {fault}"));
-    Plan { warnings: input.earlier.warnings(graph, &results), results, provisional }
+    warnings.extend(input.earlier.warnings(graph, &results));
+    Plan { warnings, results, provisional }
 }
 
 /// Notes the files that are still as their packages shipped them.

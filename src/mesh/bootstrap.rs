@@ -15,12 +15,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 use tokio::task::JoinSet;
 
 use mgmt_consensus::pki::proof::{ConnectionSide, SharedSecret};
 use mgmt_engine::Clock;
 
 use crate::discovery::seeds::{Seed, resolve_seeds};
+use crate::messages::HexId;
 use crate::messages::bootstrap::{self, BootstrapAnswer, BootstrapRequest, SealError};
 use crate::state_dir::MeshStateDir;
 
@@ -55,6 +57,21 @@ pub struct BootstrapConfig {
     pub expect: u16,
     /// The shared secret.
     pub secret: SharedSecret,
+    /// For how long after the bootstrap other hosts with the secret may join as agents.
+    pub admit_for: Option<Duration>,
+}
+
+impl BootstrapConfig {
+    /// Identifies the seeds, in any order, if there are as many as the expected hosts.
+    #[must_use]
+    pub fn seed_fingerprint(&self) -> Option<HexId> {
+        if self.seeds.len() != usize::from(self.expect) {
+            return None;
+        }
+        let mut seeds = Vec::from_iter(self.seeds.iter().map(Seed::to_string));
+        seeds.sort_unstable();
+        Sha256::digest(seeds.join(",")).first_chunk().map(|bytes| HexId(u128::from_be_bytes(*bytes)))
+    }
 }
 
 /// The network to the other hosts.
@@ -120,8 +137,15 @@ impl<N: BootstrapNetwork, V: BootstrapListener> Bootstrap<'_, N, V> {
         resolved.missing.iter().for_each(|missing| tracing::warn!("mesh: {missing}"));
         let (own_host, saved_vote) = (self.vote_file.own_host(self.host), self.vote_file.vote());
         let (expect, vote_path) = (self.config.expect, self.vote_file.path());
-        let mut election =
-            BootstrapElection::new(own_host, expect, saved_vote, &resolved.addresses, vote_path, clock.now());
+        let mut election = BootstrapElection::new(
+            own_host,
+            expect,
+            saved_vote,
+            self.config.seed_fingerprint(),
+            vote_path,
+            clock.now(),
+        );
+        election.set_seed_addresses(&resolved.by_seed, clock.now());
         let mut requests = JoinSet::<BootstrapRequestResult>::new();
         let mut pending_answers = BTreeMap::<u64, PendingBootstrapAnswer>::new();
         let (mut request_id, mut next_resolve) = (0, clock.now().after(RESOLVE_DELAY));
@@ -177,7 +201,7 @@ impl<N: BootstrapNetwork, V: BootstrapListener> Bootstrap<'_, N, V> {
             if !resolved.missing.is_empty() && clock.now() >= next_resolve {
                 resolved = resolve_seeds(&self.config.seeds).await;
                 next_resolve = clock.now().after(RESOLVE_DELAY);
-                election.add_addresses(&resolved.addresses, clock.now());
+                election.set_seed_addresses(&resolved.by_seed, clock.now());
             }
         }
     }

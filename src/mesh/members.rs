@@ -1,6 +1,7 @@
 //! What this host knows of the other members: addresses, health and versions.
 
 pub mod address_book;
+pub mod links;
 pub mod member_health;
 pub mod own_host;
 pub mod release;

@@ -9,6 +9,7 @@ pub mod changes;
 pub mod join;
 pub mod leader;
 pub mod legacy;
+pub mod links;
 pub mod member_request;
 pub mod peer_query;
 

@@ -21,6 +21,8 @@ const NOFOLLOW: i32 = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
 pub enum StateFile {
     /// This host's certificate.
     Certificate,
+    /// Replaced certificates of this host that expire later than their replacement.
+    SpareCertificates,
     /// The private key of this host. It never leaves the host.
     Key,
     /// The certificates of the trusted certificate authorities (CAs).
@@ -33,6 +35,8 @@ pub enum StateFile {
     LocalToken,
     /// The token with which the other hosts of a bootstrap join.
     BootstrapToken,
+    /// The token with which hosts that know the bootstrap secret, but are not seeds, join.
+    AgentToken,
     /// The ids of the tokens that this host has used, one on each line.
     UsedTokens,
     /// The seeds that this host has joined through, separated by commas.
@@ -57,12 +61,14 @@ impl StateFile {
     const fn file_name(self) -> &'static str {
         match self {
             Self::Certificate => "certificate.pem",
+            Self::SpareCertificates => "spare-certificates.pem",
             Self::Key => "key.pem",
             Self::CaCertificates => "authorities.pem",
             Self::CaKey => "authority-key.pem",
             Self::Addresses => "addresses.json",
             Self::LocalToken => "house-token",
             Self::BootstrapToken => "bootstrap-token",
+            Self::AgentToken => "agent-token",
             Self::UsedTokens => "used-tokens",
             Self::Seeds => "seeds",
             Self::RemovedPeers => "removed.json",
@@ -189,14 +195,16 @@ impl MeshStateDir {
     /// # Errors
     /// A file cannot be removed; the remaining ones then stay.
     pub fn clear(&self) -> io::Result<()> {
-        const FILES: [StateFile; 12] = [
+        const FILES: [StateFile; 14] = [
             StateFile::Certificate,
+            StateFile::SpareCertificates,
             StateFile::CaKey,
             StateFile::Key,
             StateFile::CaCertificates,
             StateFile::Addresses,
             StateFile::LocalToken,
             StateFile::BootstrapToken,
+            StateFile::AgentToken,
             StateFile::Seeds,
             StateFile::RemovedPeers,
             StateFile::BootstrapVote,

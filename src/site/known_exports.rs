@@ -64,7 +64,17 @@ impl KnownExports {
 
     /// All exports. Those of one host are in the order of their kinds and names.
     pub fn exports(&self) -> impl Iterator<Item = ViewedExport<'_>> {
-        self.view.entries().chain(&*self.earlier).filter_map(ViewedExport::from_entry)
+        self.current_entries().chain(&*self.earlier).filter_map(ViewedExport::from_entry)
+    }
+
+    /// The entries of the view, except the exports of hosts that have earlier ones. The view then has only a copy from a
+    /// backup, which is older.
+    fn current_entries(&self) -> impl Iterator<Item = (&Key, &ValueBytes)> {
+        fn exporter(key: &Key) -> Option<&str> {
+            if key.space() == Space::Exports { key.host() } else { None }
+        }
+        let earlier: BTreeSet<_> = self.earlier.keys().filter_map(exporter).collect();
+        self.view.entries().filter(move |(key, _)| exporter(key).is_none_or(|host| !earlier.contains(host)))
     }
 
     /// Whether this exporter is known to be no member.
@@ -105,7 +115,7 @@ impl KnownExports {
     pub fn earlier_than(&self, mesh: ClusterId) -> BTreeMap<Key, ValueBytes> {
         let mut earlier = BTreeMap::clone(&self.earlier);
         if self.mesh != Some(mesh) {
-            earlier.extend(self.view.entries().map(|(key, value)| (key.clone(), value.clone())));
+            earlier.extend(self.current_entries().map(|(key, value)| (key.clone(), value.clone())));
         }
         earlier
     }

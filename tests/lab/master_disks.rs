@@ -186,7 +186,7 @@ fn a_slow_disk_delays_no_write_and_loses_leadership() {
 }
 
 #[test]
-fn a_failed_sync_ends_the_membership_and_the_host_gets_a_new_id() {
+fn a_master_whose_syncs_keep_failing_stops_and_keeps_its_log() {
     needs!(LIGHT, &[Requirement::Strace]);
     let mut field = TestMesh::machine();
     for host in ["p1", "p2"] {
@@ -210,6 +210,7 @@ fn a_failed_sync_ends_the_membership_and_the_host_gets_a_new_id() {
         progress.stop();
     });
     check_outcome("a failed sync", &outcome);
+    assert!(!field.local("p3").state_dir().join("damaged-1").exists(), "{}", field.peers.describe());
     let peer = field.peers.get("p3");
     assert!(peer.is_running(), "the agent must continue without the mesh:\n{}", peer.log_tail());
 }

@@ -323,7 +323,7 @@ fn a_failed_export_is_reported_until_it_succeeds() {
     // A run that ends by itself exits with 69 if its exports cannot be published. Its own files are written.
     stage.peers.start(stage.recipe("a").with_args(&["--converged-timeout=0"]));
     assert_eq!(stage.peers.get("a").wait_for_exit(), 69, "{}", stage.peers.describe());
-    stage.wait_for_log("a", "the exports of this host cannot be published: file[f3a]: cannot read source");
+    stage.wait_for_log("a", "the exports of this host cannot be published: file[@@f3a]: cannot read source");
     stage.peers.get("a").recipe.args.pop();
     stage.peers.get("a").restart();
     let publishing = |stage: &mut ExampleHosts| {
@@ -367,4 +367,87 @@ fn the_demo_runs_and_cleans_up() {
     }
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0, "temporary files are left");
     assert_eq!(recipe.run_plain_command(["demo", "0"]).code, 64);
+}
+
+impl ExampleHosts {
+    /// What is published, as the host `at` lists it.
+    fn exports(&self, at: &str) -> String {
+        self.recipe(at).run_command(["exports"]).out
+    }
+}
+
+#[test]
+fn a_failed_export_is_critical_and_holds_back_changes_but_not_removals() {
+    let mut stage = ExampleHosts::new();
+    let source = stage.scratch.path().join("source");
+    fs::write(&source, "first").unwrap();
+    stage.edit("a", "    content: |\n      i am f3a, exported by a\n", &format!("    source: {}\n", source.display()));
+    stage.start("a");
+    wait_until("both are published", || ["f3a", "f4a"].iter().all(|name| stage.exports("a").contains(name)));
+
+    fs::remove_file(&source).unwrap();
+    let check = |stage: &ExampleHosts| stage.recipe("a").run_command(["status", "--check"]);
+    wait_until("the host is critical", || check(&stage).code == 2);
+    assert!(check(&stage).out.contains("file[@@f3a]"), "{}", check(&stage).out);
+    let plan = stage.recipe("a").run_command(["plan", stage.graph("a").to_str().unwrap()]);
+    assert!((plan.out + &plan.err).contains("file[@@f3a]: cannot read source"));
+
+    stage.edit("a", "f4a", "f5a");
+    wait_until("the removal is published", || !stage.exports("a").contains("f4a"));
+    let exports = stage.exports("a");
+    assert!(exports.contains("f3a") && !exports.contains("f5a"), "{exports}");
+    fs::write(&source, "second").unwrap();
+    wait_until("the addition is published", || stage.exports("a").contains("f5a") && check(&stage).code == 0);
+}
+
+#[test]
+fn a_run_of_another_graph_leaves_the_exports_alone() {
+    let mut stage = ExampleHosts::new();
+    stage.start("a");
+    stage.wait_for_files([4, 0, 0]);
+    stage.start("b");
+    stage.wait_for_files([6, 6, 0]);
+    stage.peers.get("b").stop_with(Signal::TERM);
+    let run = |graph: &Path| {
+        let output = stage.recipe("b").run_command(["run", "--converged-timeout=0", graph.to_str().unwrap()]);
+        assert_eq!(output.code, 0, "{}", output.err);
+    };
+    let other = stage.scratch.path().join("other.yaml");
+    fs::write(&other, "resources: {file: [{name: '@@extra', path: /tmp/extra, content: x}]}").unwrap();
+    run(&other);
+    let exports = stage.exports("a");
+    assert!(exports.contains("f3b") && exports.contains("extra"), "{exports}");
+
+    stage.write("b", "resources: {noop: [{name: nothing}]}");
+    run(&stage.graph("b"));
+    let exports = stage.exports("a");
+    assert!(!exports.contains("f3b") && exports.contains("extra"), "{exports}");
+}
+
+#[test]
+fn after_a_restore_a_collector_keeps_newer_exports_until_the_exporter_publishes() {
+    let mut stage = ExampleHosts::new();
+    stage.start("a");
+    stage.wait_for_files([4, 0, 0]);
+    stage.start("b");
+    stage.wait_for_files([6, 6, 0]);
+    let admin = stage.recipe("a");
+    let backup = stage.scratch.path().join("backup");
+    let backup = backup.to_str().unwrap();
+    assert_eq!(admin.run_command(["snapshot", "save", backup]).code, 0);
+    stage.edit("b", "i am f3b", "newer");
+    let copy = stage.copy("a", "f3b");
+    stage.wait_for_contents(&copy, "newer, exported by b\n");
+    ["b", "a"].iter().for_each(|host| _ = stage.peers.get(host).stop_with(Signal::TERM));
+
+    let restored = admin.run_command(["snapshot", "restore", backup, "--yes"]);
+    assert_eq!(restored.code, 0, "{}", restored.err);
+    stage.peers.get("a").restart();
+    // Once this edit has come back through the store, the host has seen the restored exports too.
+    stage.edit("a", "i am f3a", "edited");
+    stage.wait_for_contents(&stage.copy("a", "f3a"), "edited, exported by a\n");
+    assert_eq!(fs::read_to_string(&copy).unwrap(), "newer, exported by b\n");
+
+    assert_eq!(admin.run_command(["exports", "--forget", "b"]).code, 0);
+    stage.wait_for_log("a", "file[f3b@b]: no longer exported by b");
 }

@@ -158,3 +158,52 @@ fn the_last_host_leaves_only_with_yes_and_ends_the_mesh() {
         !recipe.state_dir().join("peer.toml").exists() && !recipe.state_dir().join("mesh/authority-key.pem").exists()
     );
 }
+
+/// An agent with the files of the cloud-init example. Its hosts are at addresses on the loopback network `network`.
+fn cloud_host(directory: &Path, network: &str, number: usize) -> HostRecipe {
+    let config = directory.join(format!("etc{number}"));
+    let relocate = |text: &str| text.replace("/etc/mgmt", config.to_str().unwrap()).replace("192.0.2", network);
+    let user_data = relocate(include_str!("../../examples/cloud-init/user-data"));
+    let user_data: serde_yaml::Value = serde_yaml::from_str(&user_data).unwrap();
+    std::fs::create_dir_all(config.join("agent.d")).unwrap();
+    for file in user_data["write_files"].as_sequence().unwrap() {
+        std::fs::write(file["path"].as_str().unwrap(), file["content"].as_str().unwrap()).unwrap();
+    }
+    std::fs::write(config.join("agent.d/listen.yaml"), format!("mesh: {{listen: {network}.{number}}}")).unwrap();
+    let mut recipe = HostRecipe::new(&directory.join(format!("state{number}")), &format!("h{number}"));
+    recipe.run_command = "agent".to_owned();
+    recipe.args = vec!["--config".to_owned(), config.to_str().unwrap().to_owned()];
+    recipe
+}
+
+#[test]
+fn hosts_with_the_cloud_init_example_form_one_mesh_until_the_permission_is_revoked() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [low, high, ..] = std::process::id().to_le_bytes();
+    let host = |number| cloud_host(scratch.path(), &format!("127.{}.{low}", high.max(1)), number);
+    let mut peers = HostProcesses::default();
+    let wait_for_log = |peers: &mut HostProcesses, host: &str, text: &str| {
+        let is_logged = wait_within(WAIT_MAX, || peers.get(host).log().contains(text));
+        assert!(is_logged.is_some(), "{host}: {text}\n{}", peers.describe());
+    };
+    for number in [4, 5, 1] {
+        peers.start(host(number));
+    }
+    wait_for_log(&mut peers, "h5", "waiting for the 3 seeds to bootstrap the mesh; present: h1");
+    for number in [2, 3] {
+        peers.start(host(number));
+    }
+    peers.wait_for_members(WAIT_MAX, "five members", |members| members.is_healthy() && members.hosts().len() == 5);
+    peers.start(host(6));
+    wait_for_log(&mut peers, "h6", "has joined cluster");
+    let admin = host(1);
+    let members = admin.query_json(&["members"]).unwrap();
+    let admins = members["members"].as_array().unwrap().iter().filter(|member| member["admin"] == true);
+    assert_eq!(Vec::from_iter(admins.map(|member| member["host"].as_str().unwrap())), ["h1", "h2", "h3"]);
+
+    let tokens = admin.query_json(&["token", "list"]).unwrap();
+    let token = tokens["tokens"].as_array().unwrap().iter().find(|token| token["role"] == "agent").unwrap();
+    assert_eq!(admin.run_command(["token", "revoke", token["id"].as_str().unwrap()]).code, 0);
+    peers.start(host(7));
+    wait_for_log(&mut peers, "h7", "h7 cannot join");
+}

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mgmt_consensus::PeerId;
 use mgmt_consensus::replica::ProposeError;
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_store::command::{
     Command, CommandBody, Compare, ExportChange, IdempotencyKey, Origin, Relation, StoreRequest, Test, Txn, TxnOp,
 };
@@ -14,7 +15,6 @@ use mgmt_store::model::limits::LEVEL_SCALE;
 use mgmt_store::{HostName, Key, LeaseId, PeerRole, Revision};
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::checks::Violation;
 use crate::checks::history::{OperationId, SimKeyValue, SimOperation, SimOperationCall, SimOperationEnd, SimReply};

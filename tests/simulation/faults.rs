@@ -8,11 +8,11 @@ use mgmt_consensus::disk::{Disk as _, DiskFile as _};
 use mgmt_consensus::identity::{self, IdentityFile, RaftId};
 use mgmt_consensus::log_store::inspect::{self, JournalSummary};
 use mgmt_consensus::mutant;
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::transport::memory::PathProperties;
 use mgmt_consensus::wire::RaftRole;
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::checks::history::Nanos;
 use crate::host::SimHost;
@@ -365,9 +365,6 @@ impl FaultInjector {
 
     fn fail_sync(&mut self) -> bool {
         let Some(host) = self.pick(SimHost::is_running) else { return false };
-        if !self.may_destroy_log(host) {
-            return false;
-        }
         let disk = self.stage.all()[host].disk.clone();
         let nth = self.random.range(0..6);
         self.say(Some(host), format_args!("sync {nth} from now fails"));

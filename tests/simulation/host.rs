@@ -21,6 +21,7 @@ use mgmt_consensus::replica::autopilot::{AutopilotHooks, run_autopilot};
 use mgmt_consensus::replica::request_handler::{HostRegistration, LeaderTime, Rejected, RequestHandler};
 use mgmt_consensus::replica::settings::RaftSettings;
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::transport::memory::MemoryNetwork;
 use mgmt_consensus::types::RaftMember;
 use mgmt_consensus::{ClusterId, Participant, PeerId};
@@ -28,7 +29,6 @@ use mgmt_store::command::{Command, Origin};
 use mgmt_store::{HostName, PeerRole, StoreHandle, StoreMachine};
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::agents::SimAgents;
 use crate::checks::Violation;

@@ -1,5 +1,5 @@
 //! A runtime whose tasks belong to a host's process, which can be killed or suspended at any await. It extends
-//! openraft's deterministic runtime. A kill drops all tasks of the process at once, as `kill -9` does. A pause suspends
+//! the deterministic runtime. A kill drops all tasks of the process at once, as `kill -9` does. A pause suspends
 //! them, as SIGSTOP does: time goes on, and messages accumulate.
 
 use std::any::Any;
@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use mgmt_consensus::testing::SimRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
-use openraft_rt_sim::SimRuntime;
 
 thread_local! {
     /// The process whose task is being polled, if any.

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::replica::settings::RaftSettings;
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::transport::memory::{MemoryNetwork, PathProperties};
 use mgmt_consensus::wire::{NO_RAFT_ID, RaftRole};
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::agents::{self, GraphEditor, SimAgents};
 use crate::attached;

@@ -6,12 +6,12 @@ use std::io;
 use bytes::Bytes;
 use mgmt_consensus::disk::simulated::SimulatedDisk;
 use mgmt_consensus::machine::{ApplyError, FrozenState as _};
+use mgmt_consensus::testing::{SimInstant, SimRuntime};
 use mgmt_consensus::transport::memory::MemoryTransport;
 use mgmt_consensus::{Platform, StateMachine};
 use mgmt_store::StoreMachine;
 use openraft::AsyncRuntime as _;
 use openraft::async_runtime::Instant as _;
-use openraft_rt_sim::{SimInstant, SimRuntime};
 
 use crate::checks::Violation;
 use crate::checks::invariants::SimObservation;

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_store::StoreHandle;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::checks::history::{Index, Nanos};
 use crate::host::{SimEnvironment, SimHost, SimReplica};

@@ -9,11 +9,11 @@ use futures_util::FutureExt as _;
 use mgmt_consensus::log_store::restart::FaultCause;
 use mgmt_consensus::mutant::Mutant;
 use mgmt_consensus::participant::FeedRefusal;
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::wire::feed::PeerMessage;
 use mgmt_store::client::watch::Filter;
 use mgmt_store::{CommandBody, Keyspace};
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::checks::{RuleResult, violated};
 use crate::host_runtime::last_panic;
@@ -69,6 +69,7 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     a_host_that_is_ahead_of_all_feeders_waits: [OlderSnapshotTaken, HuntsWhenAhead],
     a_feeder_that_is_cut_off_with_the_old_leader_is_left: [LeaderHeardIsFresh],
     masters_from_old_images_are_noticed: [PlaceByIndexOnly],
+    a_member_that_is_ahead_of_restored_masters_rejoins: [LostEntriesIgnored],
     a_read_ends_after_an_election: [BlankNotFed],
     a_short_lock_outlives_its_feeder: [RenewedTooEarly, RelayAsFeeder],
     a_holder_has_time_to_stop_before_the_next_begins: [LockStopsLate],
@@ -165,6 +166,30 @@ async fn masters_from_old_images_are_noticed(seed: u64) -> RuleResult {
     }
     mesh.heal();
     within(PATIENCE, "another log is noticed", || has_noticed(AGENT + 1)).await
+}
+
+async fn a_member_that_is_ahead_of_restored_masters_rejoins(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 3, 0).await?;
+    let restored = [0, 1].map(|master| (master, mesh.disks[&master].image()));
+    for _ in 0..10 {
+        mesh[0].put("k/a", "lost").await?;
+    }
+    pause(1).await;
+    mesh.cut(&[2], &[0, 1]);
+    (0..2).for_each(|master| mesh.kill(master));
+    for (master, image) in &restored {
+        mesh.disks[master].restore(image);
+        mesh.start(*master).await;
+    }
+    // The new log is shorter than the survivor's for some seeds, and longer for others.
+    for _ in 0..1 + seed % 2 * 20 {
+        mesh[0].put("k/a", "new").await?;
+    }
+    mesh.heal();
+    let read = mesh[2].replica.read_barrier(RESUME).await;
+    require("a read shows no lost entry", read.is_ok(), false)?;
+    let has_noticed = || mesh[2].replica.fault().is_some_and(|fault| fault.cause == FaultCause::Diverged);
+    within(PATIENCE, "lost entries are noticed", has_noticed).await
 }
 
 async fn a_read_ends_after_an_election(seed: u64) -> RuleResult {

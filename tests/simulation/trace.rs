@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use mgmt_consensus::testing::SimInstant;
 use openraft::async_runtime::Instant as _;
-use openraft_rt_sim::SimInstant;
 
 use crate::checks::history::Nanos;
 

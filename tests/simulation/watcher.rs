@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_store::client::watch::{Filter, StoreWatch, StoreWatches, WatchError, WatchPosition};
 use mgmt_store::model::event::KeyEvent;
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::checks::history::SimKeyValue;
 use crate::checks::watches::{WatchStep, WatcherRecord as Shown};

@@ -4,12 +4,10 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use crate::log_store::restart::FaultCause;
-
 /// The failure that stopped a log. After it the log writes nothing and acknowledges nothing.
 ///
 /// After a failed write or sync it is unknown which bytes are on the disk. A second sync may succeed although the
-/// kernel has dropped the pages, so there is no retry.
+/// kernel has dropped the pages, so there is no retry. Opening the journal again rewrites what was not acknowledged.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot {operation} {file}: {source}")]
 pub struct LogFault {
@@ -20,8 +18,6 @@ pub struct LogFault {
     /// The error from the disk.
     #[source]
     pub source: Arc<io::Error>,
-    /// What the failure proves about the journal.
-    pub cause: FaultCause,
 }
 
 impl LogFault {
@@ -31,17 +27,7 @@ impl LogFault {
             Some(number) => io::Error::from_raw_os_error(number),
             None => io::Error::new(error.kind(), error.to_string()),
         };
-        Self { operation, file: file.to_owned(), source: Arc::new(source), cause: FaultCause::Other }
-    }
-
-    /// A failed sync of a segment in use. Some file systems report a full disk only now. That affects only the last
-    /// frame, which was not acknowledged, and which opening the journal writes again.
-    pub(crate) fn of_sync(file: &str, error: &io::Error) -> Self {
-        let cause = match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FaultCause::Other,
-            _ => FaultCause::FailedSync,
-        };
-        Self { cause, ..Self::new("sync", file, error) }
+        Self { operation, file: file.to_owned(), source: Arc::new(source) }
     }
 
     /// A record that contradicts the log was about to be written.

@@ -10,7 +10,7 @@
 //! durable. The mark itself is not synced, and the next frame overwrites it. It tells a damaged last frame from a torn
 //! one ([`recover`]).
 //!
-//! Nothing here is retried. After an error the caller must stop for good.
+//! Nothing here is retried. After an error the caller must stop, and may open the journal again.
 
 mod frame;
 pub(crate) mod recover;
@@ -30,6 +30,7 @@ use crate::identity::Incarnation;
 use crate::limits::{BATCH_BYTES_MAX, SPARE_SEGMENTS_MAX};
 use crate::log_store::fault::LogFault;
 use crate::log_store::record::{self, LogRecord, LogSummary};
+use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
 use crate::types::LogId;
 
@@ -260,7 +261,7 @@ impl<G: Platform> Journal<G> {
 
     /// Makes everything written durable, and frees the segments that are no longer needed.
     pub(super) async fn sync(&mut self) -> Result<(), LogFault> {
-        self.file.sync().await.map_err(|error| LogFault::of_sync(&self.current.slot, &error))?;
+        self.file.sync().await.map_err(self.fault("sync"))?;
         self.free_segments();
         Ok(())
     }
@@ -298,7 +299,7 @@ impl<G: Platform> Journal<G> {
         let file = Arc::new(self.slot_creator.disk().open(&slot).map_err(failed("open"))?);
         let header = self.slot_creator.header(self.next_number, self.sequence);
         file.write_at(&header.encode(), 0).map_err(failed("write"))?;
-        file.sync().await.map_err(|error| LogFault::of_sync(&slot, &error))?;
+        file.sync().await.map_err(failed("sync"))?;
         if let Some(last) = self.sequence.checked_sub(1) {
             let mark = frame::encode_mark(JournalFrameKind::Continued, last, self.frame_key);
             self.file.write_at(&mark, self.offset as u64).map_err(self.fault("write"))?;
@@ -352,16 +353,33 @@ async fn rewrite_last_frame<D: Disk>(
     files: &[D::File],
     recovered: &RecoveredJournal,
 ) -> Result<(), LogOpenError> {
-    let last = recovered.segments.last().expect("a recovered journal has a segment").slot;
-    let mut again = vec![(last, 0, segment::HEADER_BYTES)];
-    again.extend(recovered.last_frame);
-    for (slot, at, length) in again {
-        let (file, mut bytes) = (&files[slot], vec![0; length]);
-        let failed = || LogOpenError::disk(&names[slot]);
-        let read = file.read_at(&mut bytes, at as u64).map_err(failed())?;
-        file.write_at(&bytes[..read], at as u64).map_err(failed())?;
-        file.sync().await.map_err(failed())?;
+    let last = recovered.segments.last().expect("a recovered journal has a segment");
+    let is_header = |bytes: &[u8]| segment::SegmentHeader::decode(bytes).is_some_and(|read| read.number == last.number);
+    let header = rewrite(&files[last.slot], 0, segment::HEADER_BYTES, is_header).await;
+    header.map_err(LogOpenError::disk(&names[last.slot]))?;
+    if let Some(frame) = &recovered.last_frame {
+        let written = rewrite(&files[frame.slot], frame.offset, frame.bytes, |bytes| frame.matches(bytes)).await;
+        written.map_err(LogOpenError::disk(&names[frame.slot]))?;
     }
     disk.sync_folder(FOLDER).await.map_err(LogOpenError::disk(FOLDER))?;
     disk.sync_folder("").await.map_err(LogOpenError::disk(FOLDER))
+}
+
+/// Writes a range of a file again, and syncs it. The kernel may have evicted an unwritten page since recovery read it, so
+/// the bytes are verified first.
+async fn rewrite(
+    file: &impl DiskFile,
+    offset: usize,
+    length: usize,
+    is_unchanged: impl Fn(&[u8]) -> bool,
+) -> io::Result<()> {
+    let mut bytes = vec![0; length];
+    let read = file.read_at(&mut bytes, offset as u64)?;
+    if !is_unchanged(&bytes[..read]) {
+        return Err(io::Error::other("the end of the journal changed while it was being opened"));
+    }
+    if !mutant::is(Mutant::PageCacheTrusted) {
+        file.write_at(&bytes[..read], offset as u64)?;
+    }
+    file.sync().await
 }

@@ -10,8 +10,7 @@
 //! | --- | --- |
 //! | writing a snapshot | not returned to openraft; a warning, and another attempt |
 //! | receiving a snapshot, or reading it for a member | a network error: the leader sends the snapshot again |
-//! | syncing the journal | [`FaultCause::FailedSync`], unless the disk is only full |
-//! | any other error of the journal, including a read | reopened, which verifies every checksum |
+//! | writing, syncing or reading the journal | reopened, which verifies every checksum and rewrites the last frame |
 //! | applying an entry, installing a snapshot | reopened, which rebuilds the state from the log |
 
 use std::fmt::Display;
@@ -25,9 +24,7 @@ pub enum FaultCause {
     Corrupt,
     /// The state differs from the state of a quorum: it has another digest, or entries that the masters lost.
     Diverged,
-    /// The disk may have dropped data that was written to the journal.
-    FailedSync,
-    /// Nothing: a full disk, a lack of memory or file descriptors, a failed read, a bug.
+    /// Nothing: a full disk, a lack of memory or file descriptors, a failed read or sync, a bug.
     Other,
 }
 
@@ -45,7 +42,7 @@ impl FaultCause {
     #[must_use]
     pub fn log_action(self) -> LogAction {
         match self {
-            Self::Corrupt | Self::Diverged | Self::FailedSync => LogAction::SetAside,
+            Self::Corrupt | Self::Diverged => LogAction::SetAside,
             Self::Other if mutant::is(Mutant::IntactLogSetAside) => LogAction::SetAside,
             Self::Other => LogAction::Reopen,
         }
@@ -74,19 +71,8 @@ mod tests {
     use rustix::io::Errno;
 
     use super::LogAction::{Reopen, SetAside};
-    use crate::log_store::LogFault;
     use crate::replica::applier::RestoreError;
     use crate::snapshots::UnusableSnapshot;
-
-    #[test]
-    fn only_a_sync_that_may_have_lost_data_sets_the_journal_aside() {
-        for (errno, after_sync) in
-            [(Errno::IO, SetAside), (Errno::ROFS, SetAside), (Errno::NOSPC, Reopen), (Errno::DQUOT, Reopen)]
-        {
-            assert_eq!(LogFault::of_sync("file", &errno.into()).cause.log_action(), after_sync, "{errno}");
-            assert_eq!(LogFault::new("write", "file", &errno.into()).cause.log_action(), Reopen, "{errno}");
-        }
-    }
 
     #[test]
     fn an_unreadable_snapshot_is_not_a_corrupt_one() {

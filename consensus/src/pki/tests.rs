@@ -7,7 +7,7 @@ use expect_test::expect;
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
@@ -27,7 +27,7 @@ fn authority() -> CertificateAuthority {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    crate::quic::PROVIDER.clone()
 }
 
 fn roots(authorities: &[&CertificateAuthority]) -> Arc<RootCertStore> {

@@ -26,13 +26,19 @@ use crate::quic::verify::PinnedServerVerifier;
 use crate::quic::{MEMBER_ALPN, PreauthProtocol, QuicOptions, ServerPin, TlsCredentials};
 
 /// The crypto provider is always ring, and never the process-wide default, which another library might have set.
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is the provider that we build with")]
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 const TLS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 const TLS13_SUPPORTED: &str = "ring supports TLS 1.3";
 
 /// Time without received data after which the connection of a quiet transport is lost: two polls of an attached host.
 const QUIET_IDLE: Duration = Duration::from_secs(12);
+
+/// How many packets may overtake one that is not yet considered lost. With the default of 3, a little jitter on a long
+/// path looks like constant loss, and the congestion window never opens. Real loss is still detected by time.
+const REORDERED_PACKETS_MAX: u32 = 1024;
 
 /// Verified credentials in the form that rustls needs.
 #[derive(Debug, Clone)]
@@ -201,6 +207,7 @@ fn quinn_transport_config(options: &QuicOptions) -> TransportConfig {
     transport
         .max_idle_timeout(Some(idle_timeout(options.idle.max(QUIET_IDLE))))
         .initial_rtt(options.initial_rtt)
+        .packet_threshold(REORDERED_PACKETS_MAX)
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .send_window(SEND_WINDOW_BYTES)

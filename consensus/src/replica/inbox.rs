@@ -1,5 +1,7 @@
 //! Receives the requests of other members: checks them, and answers.
 
+mod divergence;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,9 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest};
 
 use crate::identity::{PeerId, RaftId};
 use crate::limits::{REQUESTS_MAX, SNAPSHOT_BYTES_MAX};
@@ -241,27 +241,34 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     fn vote_request(&self, from: RaftId, ballot: VoteMessage) -> VoteRequest<RaftTypes<G>> {
         let mut request = VoteRequest::new(ballot.vote, ballot.last);
-        // Only voters can transfer the leadership. Others must not disturb a healthy leader with such a claim.
-        request.leadership_transfer = ballot.transfer && self.0.shared.voters.contains(from);
+        // Only voters can transfer the leadership. Others must not disturb a healthy leader with such a claim. The
+        // message does not name the leader that asked for the election, but it was the leader of the previous term.
+        let own = self.0.raft.server_metrics().borrow_watched().vote;
+        let is_next_term = own.leader_id.term.checked_add(1) == Some(ballot.vote.leader_id.term);
+        if ballot.transfer && is_next_term && self.0.shared.voters.contains(from) {
+            request.leadership_transfer_from = Some(own);
+        }
         request
     }
 
     async fn handle_append(&self, append: AppendMessage) -> Option<AppendReply> {
+        if self.contradicts_applied_entries(&append) {
+            return None;
+        }
         let AppendMessage { vote, prev, entries, commit } = append;
+        let end = entries.last().map(|entry| entry.log_id).or(prev);
         let request = AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: commit };
-        let answer = self.0.raft.append_entries(request).await.ok()?;
-        if matches!(answer, AppendEntriesResponse::Conflict) {
-            self.0.missed_entries.store(true, Ordering::Relaxed);
-        }
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.record_leader_contact();
-        }
-        Some(match answer {
-            AppendEntriesResponse::Success => AppendReply::AllStored,
-            AppendEntriesResponse::PartialSuccess(last) => AppendReply::StoredUntil(last),
-            AppendEntriesResponse::Conflict => AppendReply::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote(vote),
-        })
+        let reply = match self.0.raft.append_entries(request).await.ok()? {
+            Ok(last) if last == end => AppendReply::AllStored,
+            Ok(last) => AppendReply::StoredUntil(last),
+            Err(AppendError::Conflict { .. }) => {
+                self.0.missed_entries.store(true, Ordering::Relaxed);
+                AppendReply::Conflict
+            }
+            Err(AppendError::HigherVote(vote)) => return Some(AppendReply::HigherVote(vote)),
+        };
+        self.record_leader_contact();
+        Some(reply)
     }
 
     async fn handle_transfer(&self, transfer: TransferMessage) -> Option<TransferReply> {

@@ -17,8 +17,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::{Mutex, MutexGuard};
@@ -346,17 +346,15 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
         &mut self,
         request: AppendEntriesRequest<RaftTypes<G>>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<RaftTypes<G>>, RaftRpcError<G>> {
+    ) -> Result<AppendResult<RaftTypes<G>>, RaftRpcError<G>> {
         self.check_lag(&request.entries).map_err(|error| rpc_error::<G>(&error))?;
         let mut entries = request.entries;
         // Heartbeats have a lane of their own, because the answer to entries may wait for a disk.
         let heartbeat = entries.is_empty();
         let lane = if heartbeat { Lane::Control } else { Lane::Append };
-        let all = entries.len();
         entries.truncate(entries_that_fit(&entries));
         let deadline = if heartbeat { option.hard_ttl() } else { self.shared.append_deadline.max(option.hard_ttl()) };
         let deadline = deadline + transfer_time(entries.iter().map(command_bytes).sum());
-        let sent = (entries.len() < all).then(|| entries.last().map(|entry| entry.log_id));
         let (vote, prev, commit) = (request.vote, request.prev_log_id, request.leader_commit);
         let term = vote.leader_id.term;
         let end = entries.last().map(|entry| entry.log_id).or(prev);
@@ -366,18 +364,15 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
         match self.request(lane, &WireRequest::Append(append), deadline).await {
             Ok(WireAnswer::Append(AppendReply::AllStored)) => {
                 self.record_progress(term, end, commit);
-                Ok(match sent {
-                    None => AppendEntriesResponse::Success,
-                    Some(last) => AppendEntriesResponse::PartialSuccess(last),
-                })
+                Ok(Ok(end))
             }
-            // The member cannot have more than was sent.
-            Ok(WireAnswer::Append(AppendReply::StoredUntil(last))) if last > end => {
+            // The member can acknowledge only a part of what was sent.
+            Ok(WireAnswer::Append(AppendReply::StoredUntil(last))) if !(prev..=end).contains(&last) => {
                 Err(rpc_error::<G>(&MemberRequestError::UnexpectedAnswer))
             }
             Ok(WireAnswer::Append(AppendReply::StoredUntil(last))) => {
                 self.record_progress(term, last, commit);
-                Ok(AppendEntriesResponse::PartialSuccess(last))
+                Ok(Ok(last))
             }
             Ok(WireAnswer::Append(AppendReply::Conflict)) if prev.is_some_and(|prev| prev.index <= must_have) => {
                 if self.shared.acknowledged().mark_rolled_back(self.target) {
@@ -392,9 +387,11 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
                 // openraft would take this conflict for its own defect, and stop.
                 Err(rpc_error::<G>(&MemberRequestError::RolledBack))
             }
-            Ok(WireAnswer::Append(AppendReply::Conflict)) => Ok(AppendEntriesResponse::Conflict),
+            Ok(WireAnswer::Append(AppendReply::Conflict)) if let Some(log_id) = prev => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
             Ok(WireAnswer::Append(AppendReply::HigherVote(higher))) => match self.check_vote(higher, &vote) {
-                Ok(higher) => Ok(AppendEntriesResponse::HigherVote(higher)),
+                Ok(higher) => Ok(Err(AppendError::HigherVote(higher))),
                 Err(error) => Err(rpc_error::<G>(&error)),
             },
             Ok(_) => Err(rpc_error::<G>(&MemberRequestError::UnexpectedAnswer)),
@@ -406,7 +403,7 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<RaftTypes<G>>, RaftRpcError<G>>>, RaftRpcError<G>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<RaftTypes<G>>, RaftRpcError<G>>>, RaftRpcError<G>>>
     where
         S: Stream<Item = AppendEntriesRequest<RaftTypes<G>>> + Send + Unpin + 'static,
     {
@@ -473,7 +470,7 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
 }
 
 fn vote_message<G: Platform>(request: &VoteRequest<RaftTypes<G>>) -> VoteMessage {
-    VoteMessage { vote: request.vote, last: request.last_log_id, transfer: request.leadership_transfer }
+    VoteMessage { vote: request.vote, last: request.last_log_id, transfer: request.leadership_transfer_from.is_some() }
 }
 
 /// The answer to a message that was rejected unread.

@@ -1,7 +1,7 @@
 //! When a replica acts without a request: heartbeats, elections and periodic checks.
 //!
 //! Each wake-up costs an idle host more than the work after it. So periodic work runs on common beats, and openraft's
-//! own timer runs only while an election may be due. Only times are decided here: safety does not depend on them.
+//! own heartbeat timer is off. Only times are decided here: safety does not depend on them.
 
 mod heartbeats;
 mod quorum_loss;
@@ -45,17 +45,12 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     /// Records that a leader was heard now.
     pub(super) fn record_leader_contact(&self) {
-        let now_ms = self.now_ms();
-        let before_ms = self.0.leader_heard_ms.swap(now_ms, Ordering::Relaxed);
+        self.0.leader_heard_ms.store(self.now_ms(), Ordering::Relaxed);
         self.0.heard_leader.store(true, Ordering::Relaxed);
-        // The thread is awake now, so moving the timer is cheaper than letting it fire. Frequent entries leave it alone.
-        if now_ms.saturating_sub(before_ms) >= ms(self.0.settings.heartbeat) / 2 {
-            self.0.leader_contact.notify_one();
-        }
     }
 
-    /// Sends the heartbeats of a leader, and runs the election timer of other members, until the replica stops.
-    pub(super) async fn run_timers(self) {
+    /// Sends the heartbeats whenever this replica leads, until it stops.
+    pub(super) async fn run_heartbeats(self) {
         let mut metrics = self.0.raft.server_metrics();
         let mut pace = HeartbeatPace::default();
         let mut contact = None;
@@ -71,7 +66,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                         let contact = contact.get_or_insert_with(|| QuorumContact::new(self.now_ms()));
                         self.send_heartbeat(&mut pace, contact).await;
                     }
-                    _ => self.watch_leader(state).await,
+                    _ => std::future::pending().await,
                 }
             };
             let (changed, step) = (pin!(metrics.changed()), pin!(step));
@@ -83,7 +78,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     /// Sends a heartbeat, and waits until the next one is due.
     async fn send_heartbeat(&self, pace: &mut HeartbeatPace, contact: &mut QuorumContact) {
-        self.0.raft.runtime_config().tick(false);
         let interval = pace.interval(&self.0.settings, self.now_ms(), self.group_activity());
         let answer_age = quorum_ack_age(&self.0.raft.metrics().borrow_watched());
         self.0.is_muted.store(contact.is_muted(&self.0.settings, self.now_ms(), answer_age), Ordering::Relaxed);
@@ -106,18 +100,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let others = metrics.heartbeat.iter().flatten().filter(|(id, _)| **id != self.id());
         let silences = others.map(|(_, answered)| answered.as_ref().map_or(Duration::MAX, |at| at.elapsed()));
         GroupActivity { last_log: metrics.last_log, longest_silence: silences.max().unwrap_or_default() }
-    }
-
-    /// Stops openraft's timer while the leader is heard, and waits until that may have changed. The election timeout
-    /// begins `election_max` after the last message of the leader.
-    async fn watch_leader(&self, state: ServerState) {
-        let settings = &self.0.settings;
-        let follows = state != ServerState::Candidate && self.leader().is_some();
-        let left =
-            if follows { settings.election_max.saturating_sub(self.time_without_leader()) } else { Duration::ZERO };
-        self.0.raft.runtime_config().tick(left.is_zero());
-        let delay = if left.is_zero() { settings.election_max } else { left };
-        let _due_or_heard = Runtime::<G>::timeout(delay, self.0.leader_contact.notified()).await;
     }
 }
 

@@ -71,6 +71,7 @@ impl RaftSettings {
             cluster_name: "mgmt".to_owned(),
             // openraft uses this as the deadline of each heartbeat, and allows no more. `pacing` decides when to send one.
             heartbeat_interval: heartbeat_deadline,
+            enable_tick: false,
             election_timeout_min: ms(self.election_min),
             election_timeout_max: ms(self.election_max),
             // It would silence a leader whose quorum is 200 ms away. `pacing` allows for the round trip.

@@ -472,7 +472,8 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             fault: Mutex::new(None),
             leader_heard_ms: AtomicU64::new(0),
             heard_leader: AtomicBool::new(false),
-            leader_contact: Notify::new(),
+            is_ahead_of_leader: AtomicBool::new(false),
+            divergence: std::sync::OnceLock::new(),
             disk_full: AtomicBool::new(false),
             is_muted: AtomicBool::new(false),
             missed_entries: AtomicBool::new(false),
@@ -482,7 +483,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         drop(Runtime::<G>::spawn(inbox::serve_requests(replica.clone())));
         drop(Runtime::<G>::spawn(housekeep(replica.clone())));
         drop(Runtime::<G>::spawn(pacing::run_startup_election(replica.clone())));
-        drop(Runtime::<G>::spawn(replica.clone().run_timers()));
+        drop(Runtime::<G>::spawn(replica.clone().run_heartbeats()));
         drop(Runtime::<G>::spawn(replica.clone().run_feeder()));
         drop(Runtime::<G>::spawn(replica.clone().run_compaction()));
         Ok(replica)

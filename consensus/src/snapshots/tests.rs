@@ -4,11 +4,11 @@ use std::future::Future;
 
 use openraft::AsyncRuntime;
 use openraft::vote::RaftLeaderId as _;
-use openraft_rt_sim::SimRuntime;
 
 use super::*;
 use crate::disk::simulated::SimulatedDisk;
 use crate::identity::{Incarnation, PeerId};
+use crate::testing::SimRuntime;
 use crate::testing::SimulatedPlatform;
 use crate::types::{CommittedLeaderId, Membership, RaftMember, StoredMembership};
 

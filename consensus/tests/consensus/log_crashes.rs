@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::types::{LogEntry, Vote};
 use mgmt_testkit::random::{Random, first_seed};
 use openraft::AsyncRuntime as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
-use openraft_rt_sim::SimRuntime;
 
 use crate::log_support::{Disk, Log, ME, append, begin, entry, log_id, run, small, vote};
 

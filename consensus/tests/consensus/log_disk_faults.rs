@@ -10,10 +10,10 @@ use mgmt_consensus::disk::{Disk as _, DiskFile as _};
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
 use mgmt_consensus::log_store::{DiskSpace, LogOpenError, LogStoreOptions, quarantine};
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
-use openraft_rt_sim::SimRuntime;
 
 use crate::log_support::{
     self, Disk, Log, ME, append, begin, commands, create, disk, entry, idle, last, log_id, open, options, read, run,
@@ -84,6 +84,37 @@ fn after_a_failed_sync_nothing_is_acknowledged() {
     for k in 0..200 {
         run(k, failed_sync(k));
     }
+}
+
+/// A sync fails, and the log is reopened without a reboot. What it shows and acknowledges then must survive a power loss.
+fn reopened_log_is_durable() {
+    for k in 0..100 {
+        run(k, async {
+            let disk = disk(k);
+            let log = create(&disk).await;
+            disk.fail_sync(k);
+            let mut promised = 0;
+            while append(&log, vec![entry(1, promised, vec![b'x'; 300])]).await.is_ok() {
+                promised += 1;
+            }
+            assert!(log.stop().await.is_err());
+
+            let log = open(&disk).await.unwrap();
+            let visible = commands(&log).await.len() as u64;
+            assert!(visible >= promised, "sync {k}: {visible} of {promised} entries are left");
+            for index in visible..visible + k % 3 {
+                append(&log, vec![entry(2, index, "later")]).await.unwrap();
+            }
+            let expected = commands(&log).await;
+            disk.crash();
+            assert_eq!(commands(&open(&disk.reopen()).await.unwrap()).await, expected, "sync {k}");
+        });
+    }
+}
+
+#[test]
+fn a_log_that_is_reopened_after_a_failed_sync_survives_a_power_loss() {
+    catches(Mutant::PageCacheTrusted, reopened_log_is_durable);
 }
 
 #[test]

@@ -17,10 +17,10 @@ use mgmt_consensus::log_store::LogStore;
 use mgmt_consensus::log_store::index::memory::{MemoryIndex, MemoryIndexOpener};
 use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
 use mgmt_consensus::log_store::index::{EntryIndex, EntryIndexOpener};
+use mgmt_consensus::testing::SimRuntime;
 use openraft::AsyncRuntime;
-use openraft::impls::TokioRuntime;
 use openraft::storage::RaftLogStorage as _;
-use openraft_rt_sim::SimRuntime;
+use openraft_rt_tokio::TokioRuntime;
 
 use crate::log_support::{
     ME, RealDiskPlatform, SimulatedPlatform, append, commands, disk, entry, idle, log_id, run, small,

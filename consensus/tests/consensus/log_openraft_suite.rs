@@ -12,18 +12,18 @@ use mgmt_consensus::log_store::LogStore;
 use mgmt_consensus::log_store::index::memory::MemoryIndexOpener;
 use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::types::{
-    CommittedLeaderId, LogId, OpaqueBytes, Payload, RaftMember, RaftTypes, SnapshotMeta, StoredMembership,
+    CommittedLeaderId, LogId, OpaqueBytes, Payload, RaftTypes, SnapshotMeta, StoredMembership,
 };
-use openraft::impls::TokioRuntime;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{AsyncRuntime, OptionalSend, StorageError};
-use openraft_rt_sim::SimRuntime;
+use openraft_rt_tokio::TokioRuntime;
 
 use crate::log_support::{ME, RealDiskPlatform, SimulatedPlatform, options, small};
 
-type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, u64, RaftMember, ()>;
+type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, mgmt_consensus::types::Membership, ()>;
 
 /// The smallest possible state machine: it remembers what it has applied.
 #[derive(Debug, Clone, Default)]

@@ -13,15 +13,15 @@ use mgmt_consensus::disk::simulated::SimulatedDisk;
 use mgmt_consensus::log_store::index::{EntryIndexOpener, memory::MemoryIndexOpener};
 use mgmt_consensus::log_store::{LogOpenError, LogStore, LogStoreOptions};
 use mgmt_consensus::platform::run_on_thread;
+use mgmt_consensus::testing::SimRuntime;
 pub use mgmt_consensus::testing::SimulatedPlatform;
 use mgmt_consensus::transport::memory::MemoryTransport;
 use mgmt_consensus::types::{CommittedLeaderId, LeaderId, LogEntry, LogId, OpaqueBytes, Payload, RaftTypes, Vote};
 use mgmt_consensus::{Incarnation, Platform};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Oneshot;
-use openraft::impls::TokioRuntime;
 use openraft::storage::{IOFlushed, RaftLogReader as _, RaftLogStorage as _};
-use openraft_rt_sim::SimRuntime;
+use openraft_rt_tokio::TokioRuntime;
 
 /// Tokio and real files; a log needs no transport.
 pub struct RealDiskPlatform;

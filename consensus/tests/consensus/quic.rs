@@ -14,7 +14,7 @@ use mgmt_consensus::transport::suite;
 use mgmt_consensus::transport::suite::bench::TestNetwork;
 use mgmt_consensus::transport::{ReplyHandle, Transport, TransportError};
 use mgmt_testkit::wait::WAIT_MAX;
-use openraft::impls::TokioRuntime;
+use openraft_rt_tokio::TokioRuntime;
 
 use crate::quic_support::{
     Authority, CLUSTER, Cuts, KillableMember, Mesh, PeerList, ask, echo, loopback, name, patient, start_relay,

@@ -21,11 +21,11 @@ use mgmt_consensus::replica::ProposeError;
 use mgmt_consensus::replica::autopilot::{AutopilotHooks, run_autopilot};
 use mgmt_consensus::replica::recover;
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::testing::SimulatedPlatform;
 use mgmt_consensus::transport::memory::MemoryNetwork;
 use mgmt_consensus::{RaftId, RaftMember, RaftSettings, Replica};
 use openraft::{AsyncRuntime, Instant as _};
-use openraft_rt_sim::SimRuntime;
 
 const CLUSTER: ClusterId = ClusterId(7);
 const LONG: Duration = Duration::from_secs(60);

@@ -52,10 +52,11 @@ impl Schedule {
         })
     }
 
-    /// Whether one of these vertices has work to do, or is not OK.
+    /// Whether one of these vertices has work to do, or is not OK. A refresh that waits for the end of an ordered list
+    /// does not count, because the list may be waiting for the answer.
     pub fn is_any_pending(&self, ids: &BTreeSet<Id>) -> bool {
         let mut vertices = self.slots.iter().map(|slot| &self.vertices[*slot as usize]);
-        vertices.any(|vertex| (!vertex.is_clean() || vertex.owes_refresh()) && ids.contains(&vertex.id))
+        vertices.any(|vertex| (!vertex.is_clean() || vertex.has_kept_refresh) && ids.contains(&vertex.id))
     }
 
     /// Whether an update of the graph is still being applied. The vertices in `waiting` wait for the answer, so their

@@ -10,23 +10,53 @@ use mgmt_site::export_record;
 use mgmt_store::model::limits::VALUE_BYTES_MAX;
 use mgmt_store::{HostExports, HostName};
 
-/// Encodes all exports. If one of them fails, none is published, the earlier ones stay in force, and all errors are
-/// returned.
-///
-/// # Errors
-/// One sentence for each invalid export.
-pub fn encode_exports(host: &HostName, exported: &[ExportedResource]) -> Result<HostExports, Vec<String>> {
-    let mut exports = HostExports::new(host.clone());
-    let mut errors = Vec::new();
-    for export in exported {
-        let params = embed_source(&export.params).map_err(|why| format!("{}: {why}", export.id));
-        let result = params.and_then(|params| {
-            let record = export_record::encode_export(&params, export.sensitive);
-            exports.add(export.id.kind.as_str(), &export.id.name, &record).map_err(|error| error.to_string())
-        });
-        errors.extend(result.err());
+/// The exports of a graph.
+#[derive(Debug)]
+pub struct EncodedExports {
+    /// Their records. That of a failed export is empty, and must not be published.
+    pub exports: HostExports,
+    pub failures: Vec<ExportFailure>,
+}
+
+/// An export that cannot be published.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExportFailure {
+    /// Such as `file[@@key]`.
+    pub resource: String,
+    pub fault: String,
+    /// Its source, if that does not exist.
+    pub missing_source: Option<PathBuf>,
+}
+
+impl std::fmt::Display for ExportFailure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.resource, self.fault)
     }
-    if errors.is_empty() { Ok(exports) } else { Err(errors) }
+}
+
+/// Encodes all exports.
+pub fn encode_exports(host: &HostName, exported: &[ExportedResource]) -> EncodedExports {
+    let mut exports = HostExports::new(host.clone());
+    let mut failures = Vec::new();
+    for export in exported {
+        let mut add = |record: &[u8]| exports.add(export.id.kind.as_str(), &export.id.name, record);
+        let result = embed_source(&export.params).and_then(|params| {
+            add(&export_record::encode_export(&params, export.sensitive)).map_err(|error| error.to_string())
+        });
+        if let Err(fault) = result {
+            // This keeps its published version. If even that fails, the name is invalid or beyond the limits.
+            drop(add(&[]));
+            let missing_source = source_file(&export.params).filter(|source| !source.exists()).map(Path::to_owned);
+            let resource = format!("{}[@@{}]", export.id.kind.as_str(), export.id.name);
+            failures.push(ExportFailure { resource, fault, missing_source });
+        }
+    }
+    EncodedExports { exports, failures }
+}
+
+/// The exports that could not be published now. Blocks.
+pub fn find_failures(hostname: &str, exported: &[ExportedResource]) -> Vec<ExportFailure> {
+    HostName::parse(hostname).map_or_else(|_| Vec::new(), |host| encode_exports(&host, exported).failures)
 }
 
 /// The source files of the exports, to be watched for changes.

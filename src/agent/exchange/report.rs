@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use mgmt_base::control::status::{ExchangeStatus, PublishStage};
+use mgmt_base::verdict::ResourceFacts;
 use mgmt_engine::Id;
+use mgmt_engine::reason::Reason;
 use mgmt_mesh::messages::peer_query::{CollectedExport, CollectedExports};
 use mgmt_site::assemble::{CollectedResource, GraphExchange, SkippedExport};
 use parking_lot::Mutex;
 
+use crate::exchange::embed_sources::ExportFailure;
 use crate::exchange::state::{ExchangeState, PublishState};
 
 /// Size of the report on collected exports, in bytes. It has to fit into one answer.
@@ -95,6 +98,25 @@ impl ExchangeReport {
             .contains_key(format!("{}{host}", mgmt_store::Key::PEERS).as_bytes());
         self.state.forget_host(host);
         is_collected || is_earlier
+    }
+
+    /// The exports that are not published, as resources. `others` are the graph's resources that are not OK: while one of
+    /// them has yet to run, it may create a missing source.
+    pub fn export_problems(&self, others: &[ResourceFacts]) -> Vec<ResourceFacts> {
+        let may_create = others.iter().any(|it| it.is_at_work() || !(it.state.is_right() || it.is_failing()));
+        let describe = |failure: ExportFailure| match failure.missing_source {
+            // If the file exists by now, it is about to be published.
+            Some(source) if may_create || source.exists() => ResourceFacts {
+                text: Some(format!("waits for its source {}", source.display())),
+                ..ResourceFacts::new(failure.resource, Some(Reason::NotReady))
+            },
+            _ => ResourceFacts {
+                text: Some(failure.fault),
+                is_tried: true,
+                ..ResourceFacts::new(failure.resource, Some(Reason::Failed))
+            },
+        };
+        self.state.failures().into_iter().map(describe).collect()
     }
 
     /// The summary for `mgmt status`: counts, and the state of this host's exports.

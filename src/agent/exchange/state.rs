@@ -13,6 +13,9 @@ use mgmt_mesh::queries::convergence_report::ExchangeProgress;
 use mgmt_site::assemble::KnownExports;
 use mgmt_store::{HostExports, Key, Revision, StoreHandle, ValueBytes};
 
+use super::embed_sources::{EncodedExports, ExportFailure};
+use super::owners::ExportOwner;
+
 /// What the graph exports and collects.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ExchangeRequests {
@@ -20,8 +23,10 @@ pub(super) struct ExchangeRequests {
     pub(super) version: u64,
     /// All exports of this host. `None` leaves the published ones unchanged.
     pub(super) exports: Option<Arc<HostExports>>,
-    /// Why the present exports of the graph are invalid. Earlier ones stay published.
-    export_error: Option<String>,
+    /// The exports that cannot be published. While there are any, exports are only withdrawn.
+    pub(super) failures: Vec<ExportFailure>,
+    /// The graph that publishes. Without one, everything that this host has published may be withdrawn.
+    pub(super) owner: Option<ExportOwner>,
     /// The kinds of exports that the graph collects.
     pub(super) kinds: BTreeSet<String>,
     /// `None` leaves the entries of this host in maps unchanged.
@@ -110,38 +115,53 @@ impl ExchangeState {
         Self(Arc::new(watch::Sender::new(data)))
     }
 
-    /// Sets what the graph exports and collects. `exports` is `None` if this run publishes nothing, and an error if the
-    /// exports are invalid. Returns whether anything has changed.
+    /// Sets the graph on whose behalf this run publishes.
+    pub fn set_owner(&self, owner: ExportOwner) {
+        self.0.send_modify(|data| data.requests.owner = Some(owner));
+    }
+
+    /// Sets what the graph exports and collects. `exports` is `None` if this run publishes nothing. Returns whether
+    /// anything has changed.
     pub fn set_requests(
         &self,
-        exports: Result<Option<HostExports>, String>,
+        exports: Option<EncodedExports>,
         kinds: BTreeSet<String>,
         announcements: Option<Announcements>,
     ) -> bool {
         self.0.send_if_modified(|data| {
-            let (exports, export_error) = match exports {
-                Ok(exports) => (exports.map(Arc::new), None),
-                Err(why) => (data.requests.exports.clone(), Some(why)),
+            let (exports, failures) = match exports {
+                Some(encoded) => (Some(Arc::new(encoded.exports)), encoded.failures),
+                None => (None, Vec::new()),
             };
-            let same_exports = (&data.requests.exports, &data.requests.export_error) == (&exports, &export_error)
+            let same_exports = (&data.requests.exports, &data.requests.failures) == (&exports, &failures)
                 && data.requests.announcements == announcements;
             if same_exports && data.requests.kinds == kinds {
                 return false;
             }
             if !same_exports {
-                data.status.publish_state = match (&exports, &export_error) {
-                    (_, Some(why)) => PublishState::Refused(why.clone()),
-                    (Some(_), None) => PublishState::Pending(None),
-                    (None, None) => PublishState::Nothing,
-                };
+                data.status.publish_state =
+                    if exports.is_some() { PublishState::Pending(None) } else { PublishState::Nothing };
             }
             // Exports of further kinds have not been read from the store yet.
             data.status.live &= kinds.is_subset(&data.requests.kinds);
             data.status.version += 1;
             let version = data.requests.version + 1;
-            data.requests = ExchangeRequests { version, exports, export_error, kinds, announcements };
+            let owner = data.requests.owner.take();
+            data.requests = ExchangeRequests { version, exports, failures, owner, kinds, announcements };
             true
         })
+    }
+
+    /// The exports that cannot be published. If the store refuses the whole set, the failure is named `exports`.
+    #[must_use]
+    pub fn failures(&self) -> Vec<ExportFailure> {
+        let data = self.0.borrow();
+        match &data.status.publish_state {
+            PublishState::Refused(why) if data.requests.failures.is_empty() => {
+                vec![ExportFailure { resource: "exports".to_owned(), fault: why.clone(), missing_source: None }]
+            }
+            _ => data.requests.failures.clone(),
+        }
     }
 
     pub(super) fn requests(&self) -> ExchangeRequests {
@@ -276,9 +296,12 @@ impl ExchangeState {
     /// Sets the state of the exports that were requested in this version.
     pub(super) fn set_publish_state(&self, version: u64, publish_state: PublishState) {
         self.0.send_if_modified(|data| {
-            // Invalid exports stay refused, whatever happens to the earlier ones.
-            let is_current = data.requests.version == version && data.requests.export_error.is_none();
-            if !is_current || data.status.publish_state == publish_state {
+            // Only the withdrawals were published.
+            let publish_state = match (publish_state, data.requests.failures.first()) {
+                (PublishState::Published(_), Some(failure)) => PublishState::Refused(failure.to_string()),
+                (publish_state, _) => publish_state,
+            };
+            if data.requests.version != version || data.status.publish_state == publish_state {
                 return false;
             }
             data.status.publish_state = publish_state;

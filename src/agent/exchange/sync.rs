@@ -1,7 +1,7 @@
 //! Keeps the exchange in sync with the store during one membership: publishes the exports of this host, and follows
 //! those of other hosts. Both futures run until they are dropped, which is safe at any await.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use mgmt_store::client::session::{Proposer, StoreCallError};
 use mgmt_store::client::watch::Filter;
 use mgmt_store::{ExportView, HostName, Key, ReplicatedStoreClient, Revision, StoreHandle, ValueBytes};
 
-use super::announcements;
+use super::publication::{self, PublishError};
 use crate::exchange::cache::ExportCache;
 use crate::exchange::state::{ExchangeState, PublishState};
 
@@ -50,7 +50,7 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 self.state.requests_changed(requests.version).await;
                 continue;
             };
-            let published = announcements::publish(&self.client, &self.store, exports, requests.announcements.as_ref());
+            let published = publication::publish(&self.client, &self.store, exports, &requests);
             let (publish_state, delay) = match published.await {
                 Ok(()) => {
                     let revision = self.manifest_revision();
@@ -58,7 +58,9 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                     self.wait_until_outdated(requests.version, revision).await;
                     continue;
                 }
-                Err(error) if error.is_transient() => (PublishState::Pending(Some(error.to_string())), RETRY_DELAY),
+                Err(PublishError::Store(error)) if error.is_transient() => {
+                    (PublishState::Pending(Some(error.to_string())), RETRY_DELAY)
+                }
                 Err(error) => {
                     tracing::error!("the exports of this host were refused: {error}");
                     (PublishState::Refused(error.to_string()), REFUSAL_DELAY)
@@ -125,6 +127,7 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
             // Always read after the exports, so that no new exporter seems to be gone.
             let mut members = ExportView::read(&self.store, [Key::PEERS.to_owned()].into());
             known.update_gone(|host| is_member(&members, host));
+            let mut restored = self.restored_exporters(&known.earlier);
             loop {
                 let mark_outdated = |version| self.cache.mark_outdated(version);
                 self.state.set_known_exports(requests.version, known.clone(), mark_outdated);
@@ -136,9 +139,11 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 if known.unconfirmed && self.knows_other_exports() {
                     break;
                 }
-                if view != known.view {
+                let has_republished = |host| !self.store.read(|keyspace| keyspace.has_restored_exports(host));
+                if view != known.view || restored.iter().any(has_republished) {
                     // Another host may have published its exports in this mesh for the first time.
                     known.earlier = self.exports_before_this_mesh();
+                    restored = self.restored_exporters(&known.earlier);
                 }
                 let members_now = members.refreshed(&self.store);
                 // Most changes are exports of members, and must not cost a look at all exports.
@@ -150,6 +155,13 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 }
             }
         }
+    }
+
+    /// The hosts with earlier exports of which the store has only a restored copy.
+    fn restored_exporters(&self, earlier: &BTreeMap<Key, ValueBytes>) -> Vec<HostName> {
+        let hosts: BTreeSet<_> = earlier.keys().filter_map(Key::host).collect();
+        let hosts = hosts.into_iter().filter_map(|host| HostName::parse(host).ok());
+        self.store.read(|keyspace| hosts.filter(|host| keyspace.has_restored_exports(host)).collect())
     }
 
     fn knows_other_exports(&self) -> bool {
@@ -173,18 +185,21 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
     }
 
     /// Exports from earlier meshes, of hosts that have not published anything in this one. Losing a mesh withdraws no
-    /// exports.
+    /// exports, and neither does restoring it from a backup.
     fn exports_before_this_mesh(&self) -> Arc<BTreeMap<Key, ValueBytes>> {
         let mut earlier = self.state.exports_before(self.mesh);
         earlier.retain(|key, _| {
             let host = key.host().and_then(|host| HostName::parse(host).ok());
             self.store.read(|keyspace| match (key.space(), host) {
-                (Space::Exports, Some(host)) => keyspace.manifest(&host).is_none(),
+                (Space::Exports, Some(host)) => {
+                    keyspace.manifest(&host).is_none() || keyspace.has_restored_exports(&host)
+                }
                 // It stays until the host has written it again, or lists its maps without this one.
                 (Space::Maps, Some(host)) => {
                     keyspace.get(key.as_str()).is_none()
                         && keyspace.get(Key::announcements_of(&host).as_str()).is_none_or(|list| {
-                            String::from_utf8_lossy(&list.value).lines().any(|map| key.user_map() == Some(map))
+                            keyspace.has_restored_exports(&host)
+                                || String::from_utf8_lossy(&list.value).lines().any(|map| key.user_map() == Some(map))
                         })
                 }
                 _ => keyspace.get(key.as_str()).is_none(),

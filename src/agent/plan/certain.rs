@@ -71,7 +71,7 @@ pub(super) async fn predict_all(
                 }
                 prediction.result = earlier.correct_for_failed_repair(vertex, prediction.result);
                 if let (PlannedResult::WouldChange { drift, .. }, true) = (&mut prediction.result, is_owed) {
-                    drift.push_str("; an earlier run did not finish this refresh");
+                    drift.push_str(super::UNFINISHED_REFRESH);
                 }
                 if !is_passed && !is_owed {
                     packages.qualify_refresh(graph, number, &incoming[number], &results, &mut prediction);

@@ -61,6 +61,10 @@ fn escaped_lines(text: &str) -> String {
 }
 
 impl PlannedFile {
+    pub(super) fn is_at(&self, path: &std::path::Path) -> bool {
+        self.path.as_deref() == Some(path)
+    }
+
     pub(super) fn all_of(vertex: &Vertex, drift: &dyn Drift) -> Vec<Self> {
         let new = |change: Option<ContentChange>| {
             let hidden = change.as_ref().and_then(|change| HiddenBecause::of(vertex, change));

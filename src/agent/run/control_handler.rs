@@ -27,7 +27,7 @@ use mgmt_base::control::status::{AgentStatus, GraphStatus, ResourceStatus, Watch
 use mgmt_base::control::{ControlConnection, ControlRequest};
 use mgmt_base::event_log::EventHistory;
 use mgmt_base::time::rfc3339;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, grade_of};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, ResourceFacts, grade_of};
 use mgmt_engine::Clock;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexDetails;
@@ -165,7 +165,14 @@ impl AgentControlHandler {
     pub(crate) fn health(&self) -> HealthFacts {
         let notable = || self.snapshot_where(VertexDetails::is_notable).vertices;
         let vertices = if self.engine.is_all_ok() { Vec::new() } else { notable() };
-        HealthFacts::new(self.conditions(), &vertices)
+        self.health_of(&vertices)
+    }
+
+    /// The health of a host whose graph has these vertices. Exports count as resources.
+    pub(crate) fn health_of(&self, vertices: &[VertexDetails]) -> HealthFacts {
+        let mut facts = HealthFacts::new(self.conditions(), vertices);
+        facts.resources.extend(self.exchange_report.export_problems(&facts.resources));
+        facts
     }
 
     /// The status of this host, without that of other members.
@@ -195,7 +202,10 @@ impl AgentControlHandler {
         let file = self.options().file;
         let site = self.applies.status(file.as_ref(), |site| self.managed_paths_in(site));
         let error = self.graph_error.lock().clone();
-        let health = self.grade(HealthFacts::new(self.conditions(), &snapshot.vertices));
+        let mut facts = HealthFacts::new(self.conditions(), &snapshot.vertices);
+        let exports = self.exchange_report.export_problems(&facts.resources);
+        facts.resources.extend(exports.iter().cloned());
+        let health = self.grade(facts);
         let warnings = health.reasons.iter().filter(|reason| reason.topic == HealthTopic::Agent);
         let warnings = warnings.map(|reason| reason.text.clone()).collect();
         // Grading takes this lock too.
@@ -218,12 +228,12 @@ impl AgentControlHandler {
             last_rollback: self.applies.rollback_note(),
             converged: snapshot.converged && !self.awaits_graph(),
             waiting_for_values: self.exchange_report.graph_exchange().waiting.len() as u64,
-            in_desired_state: snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
+            in_desired_state: exports.is_empty() && snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
             quiet_since: snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
             changes: self.counters.changes(),
             failures: self.counters.failures(),
             counts: count_states(&snapshot),
-            resources: listed.into_iter().map(describe).collect(),
+            resources: listed.into_iter().map(describe).chain(exports.into_iter().map(describe_export)).collect(),
             postponed: postponed.into_iter().map(describe).collect(),
             pauses: pauses.in_force.iter().map(HostPause::status).collect(),
             checks_only: pauses.problem(),
@@ -314,4 +324,17 @@ fn count_states(snapshot: &EngineSnapshot) -> BTreeMap<String, u64> {
         *counts.entry(state.word().to_owned()).or_default() += count;
     }
     counts
+}
+
+fn describe_export(export: ResourceFacts) -> ResourceStatus {
+    let is_failing = export.is_failing();
+    let awaited = export.text.as_deref().and_then(|text| text.strip_prefix("waits for ")).map(str::to_owned);
+    ResourceStatus {
+        resource: export.name,
+        standing: export.state.word().to_owned(),
+        reason: export.reason.map(|reason| reason.word().to_owned()),
+        fault: if is_failing { export.text } else { None },
+        awaits: awaited,
+        ..ResourceStatus::default()
+    }
 }

@@ -1,6 +1,7 @@
 //! The agent's side of the exchange: passes on what the graph exports and collects, and logs what was collected.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +9,17 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::diagnostic::{GraphProblems, Severity};
 use mgmt_base::plural::counted;
 use mgmt_host::HostServices;
+use mgmt_host::system::paths::normalize_path;
 use mgmt_site::assemble::{ExportedResource, GraphExchange, GraphUpdater};
-use mgmt_store::{HostExports, HostName};
+use mgmt_site::site_files::graph_path;
+use mgmt_store::HostName;
 
-use crate::exchange::Announcements;
+use crate::exchange::embed_sources::EncodedExports;
+use crate::exchange::{Announcements, ExportOwner};
 use crate::exchange::{Exchange, ExchangeReport, ExchangeState, embed_sources};
 use crate::run::file_watches::FileSetWatch;
 use crate::run::loading::{GraphCause, LoadedGraph};
+use crate::service::record::ServiceRecord;
 use crate::settings::{GraphSource, RunSettings};
 
 /// Number of invalid exports that are logged individually.
@@ -90,12 +95,15 @@ impl AgentExchange {
         let graph_exchange = self.report.graph_exchange();
         let exports = if self.is_paused || settings.options.noop || settings.source == GraphSource::Empty {
             self.source_watch.set_paths(host, [].into());
-            Ok(None)
+            None
         } else {
             // The watch starts before the files are read, so that a change during the read causes another one.
             self.source_watch.set_paths(host, embed_sources::export_sources(&graph_exchange.exports).collect());
             tokio::task::block_in_place(|| encode_exports(&settings.hostname, &graph_exchange.exports))
         };
+        if let Some(graph) = settings.source.file() {
+            self.state.set_owner(export_owner(settings, host, graph));
+        }
         let announcements = graph_exchange
             .announcements
             .as_ref()
@@ -140,7 +148,7 @@ impl AgentExchange {
             if self.log_limit.allow(tokio::time::Instant::now()) {
                 let id = id.to_string();
                 tracing::info!(
-                    "{}: no longer exported by {host}, so no longer managed here; its files were not removed",
+                    "{}: no longer exported by {host}, so no longer managed here; its file stays unless the directory has `purge`",
                     Escaped(&id)
                 );
             }
@@ -189,24 +197,40 @@ impl AgentExchange {
     }
 }
 
-/// Encodes the exports with the contents of their source files, and logs all errors.
-///
-/// # Errors
-/// The first error. No exports can be published until it is fixed.
-fn encode_exports(hostname: &str, exports: &[ExportedResource]) -> Result<Option<HostExports>, String> {
-    let Ok(host) = HostName::parse(hostname) else { return Ok(None) };
-    let errors = match embed_sources::encode_exports(&host, exports) {
-        Ok(exports) => return Ok(Some(exports)),
-        Err(errors) => errors,
-    };
-    for error in errors.iter().take(LOGGED_ERRORS_MAX) {
-        tracing::error!("{}; no exports are published until this is fixed", Escaped(error));
+/// A run of the agent's own graph publishes on the agent's behalf.
+fn export_owner(settings: &RunSettings, host: &HostServices, graph: &Path) -> ExportOwner {
+    let directory = &settings.host_directory;
+    if host.is_service {
+        return ExportOwner::agent(directory);
     }
-    let more = errors.len().saturating_sub(LOGGED_ERRORS_MAX);
+    let graph = normalize_path(&std::path::absolute(graph).unwrap_or_else(|_| graph.to_owned()));
+    match ServiceRecord::load(directory) {
+        Ok(Some(record))
+            if record.deployed.is_none() && graph_path(&record.settings.load().settings().graph) == graph =>
+        {
+            ExportOwner::agent(directory)
+        }
+        record => ExportOwner::graph(directory, &graph, !matches!(record, Ok(None))),
+    }
+}
+
+/// Encodes the exports with the contents of their source files, and logs the failures.
+fn encode_exports(hostname: &str, exports: &[ExportedResource]) -> Option<EncodedExports> {
+    let encoded = embed_sources::encode_exports(&HostName::parse(hostname).ok()?, exports);
+    for failure in encoded.failures.iter().take(LOGGED_ERRORS_MAX) {
+        let text = format!("{failure}; new and changed exports wait for it");
+        // The graph may be about to create the file. If it does not, the export fails.
+        if failure.missing_source.is_some() {
+            tracing::info!("{}", Escaped(&text));
+        } else {
+            tracing::error!("{}", Escaped(&text));
+        }
+    }
+    let more = encoded.failures.len().saturating_sub(LOGGED_ERRORS_MAX);
     if more > 0 {
-        tracing::error!("and {} more cannot be published", counted(more as u64, "export"));
+        tracing::warn!("and {} more cannot be published", counted(more as u64, "export"));
     }
-    Err(errors.into_iter().next().expect("a failure has at least one error"))
+    Some(encoded)
 }
 
 /// Limits log lines about exports of other hosts, so that those hosts cannot fill the log.

@@ -300,7 +300,9 @@ impl Agent {
         });
         let status = self.exchange.state.status();
         let remark = match status.exports.known.may_be_old && !status.live {
-            true => ". The mesh had no quorum: the last known exports were applied, and none were purged",
+            true => {
+                ". The mesh had no quorum: the last known exports were applied, and none were purged. If other hosts finish earlier, run all with --mesh-converged"
+            }
             false => "",
         };
         // Invalid exports are the reason, whatever the mesh does.

@@ -102,6 +102,8 @@ pub struct MeshKeys {
     pub token_file: Option<PathBuf>,
     /// As `--expect`.
     pub expect: Option<u16>,
+    /// As `--admit-for`, in seconds.
+    pub admit_for: Option<u64>,
     /// As `--zone`.
     pub zone: Option<String>,
     /// As `--new-cluster`.

@@ -19,6 +19,16 @@ pub struct MemberList {
     /// Why the host that answers is no member any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub weaknesses: Vec<MeshWeakness>,
+}
+
+/// Something that makes the mesh less resilient than its number of masters suggests.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeshWeakness {
+    pub problem: String,
+    pub remedy: String,
 }
 
 impl MemberList {

@@ -26,9 +26,12 @@ pub struct MeshArgs {
     /// Read the token from FILE; with --expect, the bootstrap hosts' shared secret
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Bootstrap a mesh of N hosts, including this host, once all N are running and connected
+    /// Bootstrap a mesh once N hosts are running: the seeds, if --seeds names exactly N
     #[arg(long, value_name = "N")]
     pub expect: Option<u16>,
+    /// With --expect: for this long after the bootstrap, other hosts with the secret may join as agents
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    pub admit_for: Option<Duration>,
     /// Location of this host, widest area first, such as eu/dc1/rack7: masters are spread over zones
     #[arg(long, value_name = "A/B/C")]
     pub zone: Option<String>,
@@ -52,6 +55,7 @@ impl MeshArgs {
             (self.token.is_some(), "--token"),
             (self.token_file.is_some(), "--token-file"),
             (self.expect.is_some(), "--expect"),
+            (self.admit_for.is_some(), "--admit-for"),
             (self.zone.is_some(), "--zone"),
             (self.new_cluster, "--new-cluster"),
             (self.leave_on_exit, "--leave-on-exit"),

@@ -156,6 +156,8 @@ pub(in crate::cli) fn make(
         input.paused = paused_vertices(&pauses, &index);
     }
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
+    input.failed_exports =
+        mgmt_agent::exchange::embed_sources::find_failures(&host_dir.hostname, &assembled.exchange.exports);
     input.waiting.clone_from(&assembled.exchange.waiting);
     input.waiting.retain(|id, _| assembled.part.as_ref().is_none_or(|part| part.contains(id)));
     let mut plan = runtime.block_on(async {

@@ -56,6 +56,10 @@ fn text(list: &MemberList, style: ResultStyle) -> String {
         text += "Run `mgmt status --check` on the masters.\n";
     }
     text.extend(list.disk_notes().iter().map(|note| style.fold(note)));
+    for weakness in &list.weaknesses {
+        text +=
+            &style.fold(&format!("Warning: {}. Remedy: {}.", Escaped(&weakness.problem), Escaped(&weakness.remedy)));
+    }
     let admins = list.members.iter().filter(|member| member.admin);
     if admins.count() == 1 && list.members.len() > 1 {
         text += "Only one host is an admin, which can add and remove hosts: see `mgmt doctor`.\n";

@@ -132,7 +132,8 @@ fn prepare_process() -> Result<InstalledProgram, Failure> {
 fn mesh_args(keys: MeshKeys) -> MeshArgs {
     let MeshKeys { seeds, listen, token, token_file, expect, zone, new_cluster, leave_on_exit, mesh_converged, .. } =
         keys;
-    MeshArgs { seeds, listen, token, token_file, expect, zone, new_cluster, leave_on_exit, mesh_converged }
+    let admit_for = keys.admit_for.map(std::time::Duration::from_secs);
+    MeshArgs { seeds, listen, token, token_file, expect, admit_for, zone, new_cluster, leave_on_exit, mesh_converged }
 }
 
 fn settings_source(args: &AgentArgs) -> Result<SettingsSource, Failure> {
@@ -163,6 +164,7 @@ fn settings_source(args: &AgentArgs) -> Result<SettingsSource, Failure> {
         ("mesh.listen", json!(mesh.listen)),
         ("mesh.token", json!(mesh.token)),
         ("mesh.expect", json!(mesh.expect)),
+        ("mesh.admit_for", json!(mesh.admit_for.map(|duration| duration.as_secs()))),
         ("mesh.zone", json!(mesh.zone)),
         ("mesh.new_cluster", json!(mesh.new_cluster)),
         ("mesh.leave_on_exit", json!(mesh.leave_on_exit)),

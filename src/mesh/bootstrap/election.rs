@@ -4,9 +4,13 @@
 //! cannot both have a majority, whatever starts, crashes or is disconnected. The host with the lowest peer id asks for
 //! votes as soon as all hosts have been seen; that rule makes the election quick, but safety does not depend on it.
 //!
+//! If the seeds name exactly the expected number of hosts, and all visible hosts have the same seeds, only the seeds
+//! count, and only a seed asks for votes. The other hosts wait for the mesh.
+//!
 //! A pure state machine without clock, disk, network or randomness. A vote is sent only after it is saved.
 
 mod peers;
+mod seed_list;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,10 +24,13 @@ use crate::messages::bootstrap::{
     MeshInvitation,
 };
 
-use peers::{ElectionPeers, PRESENT_SILENCE_MAX};
+use peers::{ElectionPeer, ElectionPeers, PRESENT_SILENCE_MAX};
+use seed_list::SeedList;
 
 /// If this host has not heard all others itself, the set of seen hosts must be complete and unchanged for this long.
 const STABLE_TIME: Duration = Duration::from_secs(3);
+/// Members announce their mesh to the seeds every 30 seconds. A host that gets no announcement for this long is not a seed.
+const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(35);
 /// Limit for the messages that are reported once each.
 const REPORTED_MESSAGES_MAX: usize = 64;
 
@@ -95,6 +102,8 @@ pub enum ElectionResult {
     CreateMesh,
     /// A mesh exists. It has a token, and its first address is the one that answered.
     Join(MeshInvitation),
+    /// A mesh exists, and this host is not one of its seeds. It may join only with the invitation's `agent_token`.
+    JoinAsAgent(MeshInvitation),
 }
 
 /// The state of the election on this host.
@@ -109,6 +118,9 @@ pub(super) struct BootstrapElection {
     /// The vote that is being saved, and the requests that wait for it.
     saving_vote: Option<(BootstrapHost, Vec<u64>)>,
     peers: ElectionPeers,
+    seeds: SeedList,
+    /// The latest invitation, and when the first one came. It waits until this host knows whether it is a seed.
+    invitation: Option<(MeshInvitation, Moment)>,
     /// The hosts that were seen lately, and since when this set is unchanged.
     seen_hosts: (BTreeSet<HexId>, Moment),
     /// When the host that got this host's vote was last heard, or when the vote was saved.
@@ -124,17 +136,21 @@ impl BootstrapElection {
         own_host: BootstrapHost,
         expect: u16,
         vote: Option<BootstrapHost>,
-        seeds: &[SocketAddr],
+        seed_fingerprint: Option<HexId>,
         vote_path: String,
         now: Moment,
     ) -> Self {
+        let mut seeds = SeedList::default();
+        seeds.fingerprint = seed_fingerprint;
         Self {
             own_host,
             expect,
             vote_path,
             vote,
             saving_vote: None,
-            peers: ElectionPeers::new(seeds, now),
+            peers: ElectionPeers::default(),
+            seeds,
+            invitation: None,
             seen_hosts: (BTreeSet::new(), now),
             candidate_heard: now,
             reported_messages: BTreeSet::new(),
@@ -143,9 +159,10 @@ impl BootstrapElection {
         }
     }
 
-    /// Adds addresses to ask.
-    pub(super) fn add_addresses(&mut self, addresses: &[SocketAddr], now: Moment) {
-        self.peers.add_addresses(addresses, now);
+    /// Sets the addresses of each seed, which this host then asks.
+    pub(super) fn set_seed_addresses(&mut self, addresses: &[Vec<SocketAddr>], now: Moment) {
+        self.peers.add_addresses(&addresses.concat(), now);
+        self.seeds.addresses = addresses.to_vec();
     }
 
     /// Processes one event and appends the resulting actions.
@@ -185,8 +202,16 @@ impl BootstrapElection {
     ) {
         if let BootstrapRequestKind::Come(mesh) = request.what {
             actions.push(ElectionAction::Answer { request_id, answer: self.status_answer(now) });
-            return self.finish_with_join(from, mesh, actions);
+            // Members announce their mesh only to seeds.
+            self.seeds.has_own_host |= self.seeds.matches(mesh.seeds);
+            return self.record_invitation(from, mesh, now);
         }
+        let sender = KnownBootstrapHost {
+            who: request.from.clone(),
+            addresses: vec![from],
+            seeds: request.seeds,
+            is_seed: false,
+        };
         // This host is one of its own seeds. The answer makes it notice that.
         let answer = if request.from.peer == self.own_host.peer {
             self.status_answer(now)
@@ -197,7 +222,7 @@ impl BootstrapElection {
                 self.own_host.host, self.expect, request.from.host, request.expect
             );
             BootstrapAnswer::Refused { why }
-        } else if !self.record_message(&request.from, from, &request.seen, now, actions) {
+        } else if !self.record_message(&sender, &request.seen, now, actions) {
             BootstrapAnswer::Refused { why: format!("{} is the name of another host", request.from.host) }
         } else {
             if request.what == BootstrapRequestKind::Promise {
@@ -232,7 +257,13 @@ impl BootstrapElection {
 
     fn status_answer(&self, now: Moment) -> BootstrapAnswer {
         let (from, promised) = (self.own_host.clone(), self.vote.clone());
-        BootstrapAnswer::Pristine { from, expect: self.expect, promised, seen: self.peers.present(now) }
+        BootstrapAnswer::Pristine {
+            from,
+            expect: self.expect,
+            promised,
+            seen: self.peers.present(now),
+            seeds: self.seeds.fingerprint,
+        }
     }
 
     fn handle_answer(
@@ -245,17 +276,23 @@ impl BootstrapElection {
         match answer {
             BootstrapAnswer::Pristine { from, .. } if from.peer == self.own_host.peer => {
                 self.peers.ignore_own_address(address);
+                self.seeds.has_own_host |= self.seeds.record_answer(address, Some(from.peer));
             }
             BootstrapAnswer::Pristine { from, expect, .. } if expect != self.expect => {
                 self.report_expect_mismatch(&from, expect, actions)
             }
-            BootstrapAnswer::Pristine { from, promised, seen, .. } => {
-                if self.record_message(&from, address, &seen, now, actions) {
-                    self.peers
-                        .record_vote(from.peer, promised.is_some_and(|candidate| candidate.peer == self.own_host.peer));
+            BootstrapAnswer::Pristine { from, promised, seen, seeds, .. } => {
+                let is_seed = self.seeds.record_answer(address, Some(from.peer)) && self.seeds.matches(seeds);
+                let sender = KnownBootstrapHost { who: from, addresses: vec![address], seeds, is_seed };
+                if self.record_message(&sender, &seen, now, actions) {
+                    let voted_for_me = promised.is_some_and(|candidate| candidate.peer == self.own_host.peer);
+                    self.peers.record_vote(sender.who.peer, voted_for_me);
                 }
             }
-            BootstrapAnswer::Member(mesh) => self.finish_with_join(address, mesh, actions),
+            BootstrapAnswer::Member(mesh) => {
+                self.seeds.record_answer(address, None);
+                self.record_invitation(address, mesh, now);
+            }
             BootstrapAnswer::Refused { why } => {
                 self.report_once(
                     format!("{address} rejected the request: {}", crate::messages::printable(&why)),
@@ -265,15 +302,29 @@ impl BootstrapElection {
         }
     }
 
-    /// A mesh exists already: this host joins it.
-    fn finish_with_join(&mut self, address: SocketAddr, mut mesh: MeshInvitation, actions: &mut Vec<ElectionAction>) {
+    fn record_invitation(&mut self, address: SocketAddr, mut mesh: MeshInvitation, now: Moment) {
         // A mesh without a token cannot admit this host now. Another member may, or this one later.
         if mesh.token.is_some() {
             mesh.addresses.retain(|other| *other != address);
             mesh.addresses.insert(0, address);
-            self.finished = true;
-            actions.push(ElectionAction::Finish(ElectionResult::Join(mesh)));
+            let since = self.invitation.take().map_or(now, |(_, since)| since);
+            self.invitation = Some((mesh, since));
         }
+    }
+
+    /// How this host joins an existing mesh; `None` while it may still turn out to be a seed.
+    fn decide_join(&self, mesh: &MeshInvitation, since: Moment, now: Moment) -> Option<ElectionResult> {
+        if self.seeds.has_own_host || !self.seeds.matches(mesh.seeds) || !self.counts_only_seeds(now) {
+            return Some(ElectionResult::Join(mesh.clone()));
+        }
+        let is_certain = self.seeds.have_all_answered() || now.since(since) >= ANNOUNCEMENT_WAIT;
+        is_certain.then(|| ElectionResult::JoinAsAgent(mesh.clone()))
+    }
+
+    /// Whether this host and all that it has lately heard of have the same list of exactly `expect` seeds.
+    fn counts_only_seeds(&self, now: Moment) -> bool {
+        let has_other_seeds = |other: &ElectionPeer| other.is_seen_lately(now) && !self.seeds.matches(other.seeds);
+        self.seeds.fingerprint.is_some() && self.peers.count(has_other_seeds) == 0
     }
 
     fn report_expect_mismatch(&mut self, other: &BootstrapHost, expect: u16, actions: &mut Vec<ElectionAction>) {
@@ -287,24 +338,33 @@ impl BootstrapElection {
     /// Records a message from another host. Returns whether that host may take part.
     fn record_message(
         &mut self,
-        sender: &BootstrapHost,
-        address: SocketAddr,
+        known: &KnownBootstrapHost,
         seen: &[KnownBootstrapHost],
         now: Moment,
         actions: &mut Vec<ElectionAction>,
     ) -> bool {
+        let sender = &known.who;
         if sender.peer == self.own_host.peer || sender.host == self.own_host.host {
             if sender.peer != self.own_host.peer {
                 let why = format!(
                     "another host at {} is also named {}: start one of them with another --hostname",
-                    address.ip(),
+                    known.addresses[0].ip(),
                     sender.host
                 );
                 self.report_once(why, actions);
             }
             return false;
         }
-        self.peers.record_message(&self.own_host, sender, address, seen, now);
+        self.seeds.has_own_host |=
+            seen.iter().any(|other| other.who == self.own_host && other.is_seed && self.seeds.matches(other.seeds));
+        // Any number of hosts may be waiting for the seeds, so those are not tracked.
+        let is_waiting = self.counts_only_seeds(now)
+            && self.seeds.matches(known.seeds)
+            && !known.is_seed
+            && !self.peers.ids(|other| other.is_seed).contains(&sender.peer);
+        if !is_waiting {
+            self.peers.record_message(&self.own_host, known, seen, now);
+        }
         if self.vote.as_ref().is_some_and(|candidate| candidate.peer == sender.peer) {
             self.candidate_heard = now;
         }
@@ -316,8 +376,30 @@ impl BootstrapElection {
         if self.finished {
             return;
         }
-        let present_hosts = 1 + self.peers.count(|other| other.is_present(now));
-        let mut seen = self.peers.seen_lately(now);
+        if let Some((mesh, since)) = &self.invitation {
+            match self.decide_join(mesh, *since, now) {
+                Some(result) => {
+                    self.finished = true;
+                    actions.push(ElectionAction::Finish(result));
+                }
+                None => {
+                    self.set_status(
+                        "the mesh exists; checking whether this host is one of its seeds".to_owned(),
+                        actions,
+                    );
+                    self.send_requests(now, actions);
+                }
+            }
+            return;
+        }
+        let only_seeds = self.counts_only_seeds(now);
+        let counts = |other: &ElectionPeer| other.is_seed || !only_seeds;
+        if only_seeds && !self.seeds.has_own_host {
+            self.report_waiting_for_seeds(now, actions);
+            return self.send_requests(now, actions);
+        }
+        let present_hosts = 1 + self.peers.count(|other| counts(other) && other.is_present(now));
+        let mut seen = self.peers.ids(|other| counts(other) && other.is_seen_lately(now));
         seen.insert(self.own_host.peer);
         if seen != self.seen_hosts.0 {
             self.seen_hosts = (seen, now);
@@ -325,7 +407,7 @@ impl BootstrapElection {
         let expect = usize::from(self.expect);
         let too_many = self.seen_hosts.0.len() > expect;
         if self.is_candidate() {
-            let votes = 1 + self.peers.count(|other| other.voted_for_me);
+            let votes = 1 + self.peers.count(|other| counts(other) && other.voted_for_me);
             if votes > expect / 2 && !too_many {
                 self.finished = true;
                 actions.push(ElectionAction::Finish(ElectionResult::CreateMesh));
@@ -370,6 +452,7 @@ impl BootstrapElection {
             expect: self.expect,
             what: kind,
             seen: self.peers.present(now),
+            seeds: self.seeds.fingerprint,
         };
         actions.extend(due.into_iter().map(|address| ElectionAction::Ask { address, request: request.clone() }));
     }
@@ -381,8 +464,8 @@ impl BootstrapElection {
         let status = if self.seen_hosts.0.len() > expect {
             let seen_hosts = self.peers.names(|other| other.is_seen_lately(now));
             format!(
-                "found more hosts than --expect {expect} ({}, {seen_hosts}): use the same number on all hosts, and \
-                 start no more hosts than that",
+                "found more hosts than --expect {expect} ({}, {seen_hosts}): give all hosts the same --seeds, \
+                 naming exactly {expect} hosts, or start no more hosts than that",
                 self.own_host.host
             )
         } else {
@@ -416,6 +499,16 @@ impl BootstrapElection {
                 }
             }
         };
+        self.set_status(status, actions);
+    }
+
+    fn report_waiting_for_seeds(&mut self, now: Moment, actions: &mut Vec<ElectionAction>) {
+        let names = self.peers.names(|other| other.is_seed && other.is_present(now));
+        let present = if names.is_empty() { "none has answered".to_owned() } else { format!("present: {names}") };
+        self.set_status(format!("waiting for the {} seeds to bootstrap the mesh; {present}", self.expect), actions);
+    }
+
+    fn set_status(&mut self, status: String, actions: &mut Vec<ElectionAction>) {
         if status != self.status {
             self.status.clone_from(&status);
             actions.push(ElectionAction::Report(status));

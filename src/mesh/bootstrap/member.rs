@@ -54,8 +54,13 @@ pub async fn announce_to_seeds<N: BootstrapNetwork>(
         let mut requests = JoinSet::new();
         for address in resolve_seeds(&config.seeds).await.addresses.into_iter().filter(|address| *address != listen) {
             let kind = BootstrapRequestKind::Come(mesh());
-            let request =
-                BootstrapRequest { from: own_host.clone(), expect: config.expect, what: kind, seen: Vec::new() };
+            let request = BootstrapRequest {
+                from: own_host.clone(),
+                expect: config.expect,
+                what: kind,
+                seen: Vec::new(),
+                seeds: config.seed_fingerprint(),
+            };
             requests.spawn(send_request(network.clone(), config.secret.clone(), address, request));
         }
         let (asked, mut members) = (requests.len(), 0);

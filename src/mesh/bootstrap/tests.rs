@@ -74,7 +74,12 @@ fn address(host: u8) -> SocketAddr {
 
 fn bootstrap_config(expect: u16, secret: &str) -> BootstrapConfig {
     let seeds: Vec<_> = (0..u8::try_from(expect).unwrap()).map(|host| address(host).to_string()).collect();
-    BootstrapConfig { seeds: seeds::parse_seeds(&seeds).unwrap(), expect, secret: SharedSecret::new(secret).unwrap() }
+    BootstrapConfig {
+        seeds: seeds::parse_seeds(&seeds).unwrap(),
+        expect,
+        secret: SharedSecret::new(secret).unwrap(),
+        admit_for: None,
+    }
 }
 
 const SECRET: &str = "0123456789abcdef";
@@ -98,12 +103,18 @@ async fn run_host(network: TestNetwork, host: u8, config: BootstrapConfig, sende
             assert_eq!(candidate, format!("h{host}"), "the founder must have voted for itself");
             HexId(100 + u128::from(host))
         }
-        ElectionResult::Join(mesh) => mesh.cluster,
+        ElectionResult::Join(mesh) | ElectionResult::JoinAsAgent(mesh) => mesh.cluster,
     };
     remove_vote(&mesh_dir).unwrap();
     assert_eq!(saved_vote(&mesh_dir).unwrap(), None);
     sender.send((host, cluster.0)).unwrap();
-    let mesh = MeshInvitation { cluster, token: Some("token".to_owned()), addresses: vec![address(host)] };
+    let mesh = MeshInvitation {
+        cluster,
+        token: Some("token".to_owned()),
+        addresses: vec![address(host)],
+        seeds: None,
+        agent_token: None,
+    };
     let own_host = BootstrapHost { peer: HexId(1), host: format!("h{host}") };
     let announcements = announce_to_seeds(host_network, config.clone(), own_host, address(host), || mesh.clone());
     let answers = async {

@@ -15,6 +15,7 @@ mod second_mesh;
 mod status;
 mod store_copy;
 mod tokens;
+mod weaknesses;
 
 use std::io;
 use std::sync::{Arc, Weak};

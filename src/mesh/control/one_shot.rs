@@ -85,6 +85,7 @@ pub fn one_shot_flags(
         seeds,
         token: token.map(Ok),
         expect: None,
+        admit_for: None,
         new_cluster,
         no_network: false,
         is_of_command: true,

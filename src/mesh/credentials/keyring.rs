@@ -7,11 +7,16 @@
 use std::io;
 
 use mgmt_consensus::pki::token::JoinToken;
-use mgmt_consensus::pki::{Certificate, CertificateAuthority, KeyPair, certificates_to_pem, key_to_pem};
+use mgmt_consensus::pki::{
+    Certificate, CertificateAuthority, KeyPair, certificates_from_pem, certificates_to_pem, key_to_pem,
+};
 use parking_lot::Mutex;
 
 use crate::credentials::member_credentials::{self, MemberCredentials};
 use crate::state_dir::{MeshStateDir, StateFile};
+
+/// How many replaced certificates are kept. A clock may jump several times before it is right.
+const SPARE_CERTIFICATES_MAX: usize = 4;
 
 /// The current credentials, and the CA if this host has its key.
 #[derive(Debug)]
@@ -151,9 +156,46 @@ impl Keyring {
         if find_issuer(&credentials).is_none() {
             return Err(CaUpdateError::Foreign("it did not sign the new certificate".to_owned()));
         }
+        let replaced = self.credentials().certificate;
+        if replaced.not_after_s() > credentials.certificate.not_after_s() {
+            let mut spares = self.spare_certificates();
+            spares.retain(|spare| *spare != replaced);
+            spares.insert(0, replaced);
+            spares.truncate(SPARE_CERTIFICATES_MAX);
+            self.mesh_dir.save(StateFile::SpareCertificates, &certificates_to_pem(&spares))?;
+        }
         credentials.save(&self.mesh_dir)?;
         self.current.lock().set_credentials(credentials);
         Ok(())
+    }
+
+    /// Switches to a spare certificate that is valid at `now_s`, if there is one. Returns whether it did.
+    ///
+    /// A host whose clock is behind gets a certificate for the wrong date. Once the clock is corrected, that certificate
+    /// may have expired too long ago to be renewed, but the one that it replaced is still valid.
+    ///
+    /// # Errors
+    /// [`CaUpdateError`].
+    pub fn use_spare_certificate(&self, now_s: u64) -> Result<bool, CaUpdateError> {
+        let current = self.credentials();
+        let is_usable = |spare: &Certificate| {
+            spare.is_valid_at(now_s)
+                && spare.key_hash() == current.certificate.key_hash()
+                && current.ca_certificates.iter().any(|ca| spare.signed_by(ca))
+        };
+        let Some(spare) = self.spare_certificates().into_iter().find(is_usable) else { return Ok(false) };
+        self.replace_certificate(spare, current.ca_certificates).map(|()| true)
+    }
+
+    fn spare_certificates(&self) -> Vec<Certificate> {
+        let text = self.mesh_dir.load_or_empty(StateFile::SpareCertificates);
+        if text.is_empty() {
+            return Vec::new();
+        }
+        certificates_from_pem(text.as_bytes()).unwrap_or_else(|error| {
+            tracing::warn!("mesh: ignoring {}: {error}", self.mesh_dir.path(StateFile::SpareCertificates).display());
+            Vec::new()
+        })
     }
 
     /// Replaces the trusted CAs. Returns whether they have changed.

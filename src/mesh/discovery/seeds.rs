@@ -149,6 +149,8 @@ fn parse_seed_host(host: &str) -> Result<SeedHost, &'static str> {
 pub struct ResolvedSeeds {
     /// Addresses, each once, in the order of their seeds.
     pub addresses: Vec<SocketAddr>,
+    /// The addresses of each seed; none if it cannot be resolved.
+    pub by_seed: Vec<Vec<SocketAddr>>,
     /// One message for each seed that cannot be resolved.
     pub missing: Vec<String>,
 }
@@ -158,16 +160,17 @@ pub async fn resolve_seeds(seeds: &[Seed]) -> ResolvedSeeds {
     let result = futures_util::future::join_all(seeds.iter().map(resolve_seed)).await;
     let mut resolved = ResolvedSeeds::default();
     for (seed, result) in seeds.iter().zip(result) {
-        match result {
-            Ok(addresses) => {
-                for address in addresses.into_iter().map(|address| SocketAddr::new(address, seed.port)) {
-                    if !resolved.addresses.contains(&address) {
-                        resolved.addresses.push(address);
-                    }
-                }
+        let addresses = result.unwrap_or_else(|why| {
+            resolved.missing.push(format!("cannot resolve seed {seed}: {why}"));
+            Vec::new()
+        });
+        let addresses = Vec::from_iter(addresses.into_iter().map(|address| SocketAddr::new(address, seed.port)));
+        for address in &addresses {
+            if !resolved.addresses.contains(address) {
+                resolved.addresses.push(*address);
             }
-            Err(why) => resolved.missing.push(format!("cannot resolve seed {seed}: {why}")),
         }
+        resolved.by_seed.push(addresses);
     }
     resolved
 }

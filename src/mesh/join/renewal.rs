@@ -82,6 +82,8 @@ pub async fn run_renewal(member: &RenewalContext, mut requests: mpsc::Receiver<R
         if certificate.is_valid_at(now_s) && now_s < renewal_due_s(&certificate, &ca_certificates) {
             delays.reset();
             delay = 0..0;
+        } else if !certificate.is_valid_at(now_s) && member.use_spare_certificate(now_s).await {
+            continue;
         } else if !delay.contains(&now_s) {
             delay = now_s..now_s + delays.next_delay().as_secs();
             let days_left = certificate.not_after_s().saturating_sub(now_s) / DAY_S;
@@ -172,7 +174,7 @@ impl RenewalContext {
             return Err(why);
         }
         let addresses: Vec<SocketAddr> =
-            self.address_book.peers().into_values().flat_map(|entry| entry.addresses).collect();
+            self.address_book.known_addresses().into_values().flat_map(|entry| entry.addresses).collect();
         let joined = client::renew_expired(&self.endpoint, &addresses, &credentials, PREAUTH_TIMEOUT).await;
         joined.map_err(|error| error.to_string())
     }
@@ -183,7 +185,7 @@ impl RenewalContext {
             Ok(false) => {}
             Ok(true) => {
                 self.renewed.notify_one();
-                if let Err(error) = [StateFile::LocalToken, StateFile::BootstrapToken]
+                if let Err(error) = [StateFile::LocalToken, StateFile::BootstrapToken, StateFile::AgentToken]
                     .into_iter()
                     .try_for_each(|file| self.keyring.update_token(file))
                 {
@@ -214,6 +216,21 @@ impl RenewalContext {
             }
         }
         self.apply_credentials();
+    }
+
+    /// Switches to an earlier certificate that is valid now. Returns whether there was one.
+    async fn use_spare_certificate(&self, now_s: u64) -> bool {
+        let keyring = self.keyring.clone();
+        let result = crate::credentials::ca_keys::run_blocking(move || keyring.use_spare_certificate(now_s)).await;
+        match &result {
+            Ok(true) => {
+                tracing::info!("mesh: the clock has changed; using this host's earlier certificate again");
+                self.apply_credentials();
+            }
+            Ok(false) => {}
+            Err(why) => tracing::warn!("mesh: cannot switch to this host's earlier certificate: {why}"),
+        }
+        result == Ok(true)
     }
 
     /// Gets a new certificate, saves it and uses it from now on.

@@ -1,7 +1,9 @@
 //! The address book: keeps this host's registry entry current, and knows the addresses of the other members.
 //!
 //! Addresses are in the registry, not in the Raft membership. Each member publishes its own and saves those of the Raft
-//! group and of some hosts that may enter it. After a shutdown of the whole mesh, its members find each other again if one saved address is still valid.
+//! group and of some hosts that may enter it. After a shutdown of the whole mesh, its members find each other again if
+//! one saved address is still valid. A host behind NAT publishes an address that is useless to others, so the addresses
+//! that have worked are saved too.
 
 #[cfg(test)]
 mod certificate_tests;
@@ -44,6 +46,8 @@ pub struct AddressBook {
     cluster: ClusterId,
     state: Mutex<AddressBookState>,
     member_health: Arc<MemberHealthTable>,
+    /// Keeps an older state from overwriting a newer one.
+    write_lock: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +55,17 @@ struct AddressBookState {
     peers: BTreeMap<PeerId, PeerAddresses>,
     /// The address at which this host last reached a peer. It is tried first, whatever the registry says.
     last_reached: BTreeMap<PeerId, SocketAddr>,
+    /// Addresses that worked for another member, or in an earlier run. They are tried last.
+    hints: BTreeMap<PeerId, SocketAddr>,
     removed: RemovedPeers,
+}
+
+impl AddressBookState {
+    /// The address that last worked for a peer, if it means the same on other hosts.
+    fn working_address(&self, peer: PeerId) -> Option<SocketAddr> {
+        let address = self.last_reached.get(&peer).or_else(|| self.hints.get(&peer));
+        address.copied().filter(|address| !address.ip().to_canonical().is_loopback())
+    }
 }
 
 /// A peer in the address book.
@@ -59,7 +73,7 @@ struct AddressBookState {
 pub struct PeerAddresses {
     /// Its host name.
     pub host: String,
-    /// The addresses that it publishes.
+    /// The addresses that it publishes. In the file, the one that last worked comes first.
     pub addresses: Vec<SocketAddr>,
 }
 
@@ -111,10 +125,12 @@ impl AddressBook {
         removed: RemovedPeers,
         member_health: Arc<MemberHealthTable>,
     ) -> Self {
+        let hints = peers.iter().filter_map(|(peer, entry)| Some((*peer, *entry.addresses.first()?))).collect();
         Self {
             cluster,
-            state: Mutex::new(AddressBookState { peers, removed, ..AddressBookState::default() }),
+            state: Mutex::new(AddressBookState { peers, hints, removed, ..AddressBookState::default() }),
             member_health,
+            write_lock: Mutex::new(()),
         }
     }
 
@@ -122,6 +138,32 @@ impl AddressBook {
     #[must_use]
     pub fn peers(&self) -> BTreeMap<PeerId, PeerAddresses> {
         self.state.lock().peers.clone()
+    }
+
+    /// As [`Self::peers`], but the address that last worked comes first.
+    #[must_use]
+    pub fn known_addresses(&self) -> BTreeMap<PeerId, PeerAddresses> {
+        let state = self.state.lock();
+        let mut peers = state.peers.clone();
+        for (peer, entry) in &mut peers {
+            if let Some(address) = state.working_address(*peer) {
+                entry.addresses.retain(|other| *other != address);
+                entry.addresses.insert(0, address);
+            }
+        }
+        peers
+    }
+
+    /// The addresses that last worked, for other members.
+    pub(super) fn working_addresses(&self) -> BTreeMap<String, SocketAddr> {
+        let state = self.state.lock();
+        state.peers.keys().filter_map(|peer| Some((peer.to_string(), state.working_address(*peer)?))).collect()
+    }
+
+    /// Takes the addresses that worked for another member.
+    pub(super) fn add_hints(&self, addresses: BTreeMap<String, SocketAddr>) {
+        let hints = addresses.into_iter().filter_map(|(peer, address)| Some((PeerId::from_hex(&peer)?, address)));
+        self.state.lock().hints.extend(hints);
     }
 
     /// The peers in the address book, and other ones that were found and may be masters.
@@ -146,16 +188,27 @@ impl AddressBook {
     fn apply_registry(&self, registry: RegistryExtract) -> (bool, bool) {
         let mut state = self.state.lock();
         state.last_reached.retain(|peer, _| registry.peers.contains(peer));
+        state.hints.retain(|peer, _| registry.peers.contains(peer));
         let has_removals = state.removed.follow(registry.peers, registry.revision, unix_ms());
         (std::mem::replace(&mut state.peers, registry.addresses) != state.peers, has_removals)
     }
 
-    fn save(&self, mesh_dir: &MeshStateDir, with_removals: bool) {
+    /// Saves the addresses on a blocking thread, because the disk may be slow.
+    pub(super) async fn save(self: &Arc<Self>, mesh_dir: &MeshStateDir, with_removals: bool) {
+        let address_book = self.clone();
+        let mesh_dir = mesh_dir.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || address_book.write(&mesh_dir, with_removals)).await {
+            tracing::warn!("the task that saves the addresses of the members failed: {error}");
+        }
+    }
+
+    fn write(&self, mesh_dir: &MeshStateDir, with_removals: bool) {
+        let _writing = self.write_lock.lock();
         let removed = with_removals.then(|| self.state.lock().removed.clone());
         if let Some(Err(error)) = removed.map(|removed| removed.save(mesh_dir)) {
             tracing::warn!("cannot save the list of removed hosts: {error}");
         }
-        if let Err(error) = save_address_book(mesh_dir, &self.peers()) {
+        if let Err(error) = save_address_book(mesh_dir, &self.known_addresses()) {
             tracing::warn!("cannot save the addresses of the members: {error}");
         }
     }
@@ -187,9 +240,9 @@ impl PeerAuthorizer for AddressBook {
         // leader without an address tries again only after 200 ms.
         let published = published.unwrap_or_else(|| self.member_health.addresses(peer));
         let state = self.state.lock();
-        let last_reached = state.last_reached.get(&peer).copied();
-        let others = published.iter().copied().filter(|address| Some(*address) != last_reached);
-        last_reached.into_iter().chain(others).take(ADDRESSES_MAX).collect()
+        let candidates = state.last_reached.get(&peer).into_iter().chain(&published).chain(state.hints.get(&peer));
+        let mut seen = BTreeSet::new();
+        candidates.copied().filter(|address| seen.insert(*address)).take(ADDRESSES_MAX).collect()
     }
 
     fn report_reached(&self, peer: PeerId, address: SocketAddr) {
@@ -262,13 +315,7 @@ pub async fn run_registry_follower(
                 quic.recheck().await;
             }
             if is_changed || has_removals {
-                let (address_book, mesh_dir) = (address_book.clone(), mesh_dir.clone());
-                // On a blocking thread, because the disk may be slow.
-                if let Err(error) =
-                    tokio::task::spawn_blocking(move || address_book.save(&mesh_dir, has_removals)).await
-                {
-                    tracing::warn!("the task that saves the addresses of the members failed: {error}");
-                }
+                address_book.save(&mesh_dir, has_removals).await;
             }
         }
         wait_for_member_change(&replica, &store, (revision, *status.membership.log_id())).await;

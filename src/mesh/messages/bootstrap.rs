@@ -36,6 +36,12 @@ pub struct KnownBootstrapHost {
     pub who: BootstrapHost,
     /// The addresses at which it was reached.
     pub addresses: Vec<SocketAddr>,
+    /// The fingerprint of its seeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeds: Option<HexId>,
+    /// Whether it has answered at one of those seeds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_seed: bool,
 }
 
 /// A bootstrap request.
@@ -49,6 +55,9 @@ pub struct BootstrapRequest {
     pub what: BootstrapRequestKind,
     /// The hosts that the sender has lately heard.
     pub seen: Vec<KnownBootstrapHost>,
+    /// The fingerprint of the sender's seeds, if they name exactly `expect` hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeds: Option<HexId>,
 }
 
 /// The kind of a bootstrap request.
@@ -72,6 +81,12 @@ pub struct MeshInvitation {
     pub token: Option<String>,
     /// Addresses of members, the best first. The address of the sender is always worth a try.
     pub addresses: Vec<SocketAddr>,
+    /// The fingerprint of the sender's seeds, if they name exactly `expect` hosts. Then `token` is only for those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeds: Option<HexId>,
+    /// A token for hosts that are not seeds, if the mesh admits them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent_token: Option<String>,
 }
 
 impl std::fmt::Debug for MeshInvitation {
@@ -95,6 +110,9 @@ pub enum BootstrapAnswer {
         promised: Option<BootstrapHost>,
         /// The hosts that the sender has lately heard.
         seen: Vec<KnownBootstrapHost>,
+        /// The fingerprint of the sender's seeds, if they name exactly `expect` hosts.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seeds: Option<HexId>,
     },
     /// From a member: a mesh exists.
     Member(MeshInvitation),
@@ -241,8 +259,13 @@ mod tests {
 
     fn request(host: &str) -> BootstrapRequest {
         let from = BootstrapHost::new(PeerId(0xa), host);
-        let known = KnownBootstrapHost { who: from.clone(), addresses: vec!["10.0.0.1:6468".parse().unwrap()] };
-        BootstrapRequest { from, expect: 3, what: BootstrapRequestKind::Promise, seen: vec![known] }
+        let known = KnownBootstrapHost {
+            who: from.clone(),
+            addresses: vec!["10.0.0.1:6468".parse().unwrap()],
+            seeds: None,
+            is_seed: false,
+        };
+        BootstrapRequest { from, expect: 3, what: BootstrapRequestKind::Promise, seen: vec![known], seeds: None }
     }
 
     #[test]

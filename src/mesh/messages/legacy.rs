@@ -117,7 +117,9 @@ fn encode_answer(response: &MemberResponse) -> Result<Bytes, MessageError> {
         MemberResponse::Query(answer) => {
             write_message_within(&QueryAnswerMessage { v: Version, answer }, QUERY_ANSWER_BYTES_MAX)
         }
-        MemberResponse::LeaseTimeLeft { .. } | MemberResponse::Votes(_) => Err(no_old_form()),
+        MemberResponse::LeaseTimeLeft { .. } | MemberResponse::Votes(_) | MemberResponse::Links(_) => {
+            Err(no_old_form())
+        }
         MemberResponse::Refused { why, .. } => Err(MessageError::Unsupported(why.clone())),
     }
 }
@@ -134,7 +136,7 @@ pub fn encode_request(request: &MemberRequest) -> Result<Bytes, MessageError> {
     match request {
         MemberRequest::Leader(request) => write_message_within(request, REQUEST_BYTES_MAX),
         MemberRequest::RenewLease { lease } => Ok(Bytes::copy_from_slice(&lease.to_le_bytes())),
-        MemberRequest::LeaseTimeLeft { .. } | MemberRequest::Votes(_) => Err(no_old_form()),
+        MemberRequest::LeaseTimeLeft { .. } | MemberRequest::Votes(_) | MemberRequest::Links(_) => Err(no_old_form()),
         MemberRequest::Ca(request) => write_message(&CaRequestMessage { v: Version, hand: request }),
         MemberRequest::Query(query) => {
             write_message_within(&QueryMessage { v: Version, inquiry: query }, REQUEST_BYTES_MAX)
@@ -150,7 +152,9 @@ pub fn decode_response(request: &MemberRequest, answer: &[u8]) -> Result<MemberR
     Ok(match request {
         MemberRequest::Leader(_) => MemberResponse::Leader(read_message(answer)?),
         MemberRequest::RenewLease { .. } => MemberResponse::Lease { renewed: answer == RENEWED },
-        MemberRequest::LeaseTimeLeft { .. } | MemberRequest::Votes(_) => return Err(no_old_form()),
+        MemberRequest::LeaseTimeLeft { .. } | MemberRequest::Votes(_) | MemberRequest::Links(_) => {
+            return Err(no_old_form());
+        }
         MemberRequest::Ca(_) => MemberResponse::Ca(read_message::<CaResponseMessage<_>>(answer)?.handed),
         MemberRequest::Query(_) => {
             let message = read_message_within::<QueryAnswerMessage<_>>(answer, QUERY_ANSWER_BYTES_MAX)?;

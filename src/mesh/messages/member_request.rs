@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::messages::ca::{CaRequest, CaResponse};
 use crate::messages::join::RejectionKind;
 use crate::messages::leader::{LeaderRequest, LeaderResponse, VotesRequest, VotesResponse};
+use crate::messages::links::{LinksRequest, LinksResponse};
 use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::messages::{MESSAGE_BYTES_MAX, MessageError, Version, read_message_within, write_message_within};
 
@@ -51,6 +52,8 @@ pub enum MemberRequest {
     },
     /// To the leader → [`MemberResponse::Votes`]
     Votes(VotesRequest),
+    /// About the network between members → [`MemberResponse::Links`]
+    Links(LinksRequest),
 }
 
 /// The answer to a [`MemberRequest`].
@@ -75,6 +78,8 @@ pub enum MemberResponse {
     Query(PeerQueryAnswer),
     /// The answer about the votes.
     Votes(VotesResponse),
+    /// The answer about links.
+    Links(LinksResponse),
     /// The request cannot be answered, whatever its kind is.
     Refused {
         /// The reason, in words.

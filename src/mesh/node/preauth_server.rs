@@ -95,10 +95,13 @@ impl BootstrapResponder {
             .into_iter()
             .find_map(|file| self.mesh_dir.load(file).transpose());
         let token = saved.and_then(Result::ok).map(|token| token.trim().to_owned());
+        let agent_token = self.mesh_dir.load_or_empty(StateFile::AgentToken).lines().next().map(str::to_owned);
         MeshInvitation {
             cluster: HexId(self.cluster.0),
             token,
             addresses: address_book::reachable_addresses(self.listen, &[]),
+            seeds: self.config.seed_fingerprint(),
+            agent_token,
         }
     }
 }

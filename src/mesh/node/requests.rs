@@ -21,6 +21,7 @@ use mgmt_store::leader::LeaderService;
 
 use crate::credentials::ca_keys::CaKeySender;
 use crate::members::address_book::AddressBook;
+use crate::members::links::answer_links_request;
 use crate::members::member_health::MemberHealthTable;
 use crate::members::release::answer_votes_request;
 use crate::messages::join::RejectionKind;
@@ -52,14 +53,13 @@ impl MemberRequestRouter {
         match request {
             MemberRequest::Leader(request) => MemberResponse::Leader(self.member_health.answer_request(from, request)),
             MemberRequest::Votes(request) => {
-                let Some(group) = self.group.lock().upgrade() else {
-                    return MemberResponse::Refused {
-                        why: "this member is starting".to_owned(),
-                        kind: RejectionKind::TryAgain,
-                    };
-                };
+                let Some(group) = self.group.lock().upgrade() else { return not_in_group() };
                 let sender = (from, self.member_health.role(from.peer));
                 MemberResponse::Votes(Box::pin(answer_votes_request(&group, &self.store, sender, request)).await)
+            }
+            MemberRequest::Links(request) => {
+                let Some(group) = self.group.lock().upgrade() else { return not_in_group() };
+                MemberResponse::Links(Box::pin(answer_links_request(&group, &self.address_book, request)).await)
             }
             MemberRequest::RenewLease { lease } => {
                 let renewed = self.leader_service.renew(from, LeaseId(lease), time);
@@ -77,6 +77,10 @@ impl MemberRequestRouter {
             MemberRequest::Query(query) => MemberResponse::Query(self.query_server.answer(from, query).await),
         }
     }
+}
+
+fn not_in_group() -> MemberResponse {
+    MemberResponse::Refused { why: "this member is starting".to_owned(), kind: RejectionKind::TryAgain }
 }
 
 fn leases_unknown() -> MemberResponse {

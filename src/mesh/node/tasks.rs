@@ -71,6 +71,11 @@ impl Node {
         let own_entry = (endpoint.local_address(), self.keyring.credentials().certificate.key_hash());
         let (address_book, store, quic) = (self.address_book.clone(), self.store.clone(), self.quic.clone());
         self.spawn(versions::run_level_saver(store.clone(), mesh_dir.clone()));
+        self.spawn(crate::members::links::run_address_sharing(
+            address_book.clone(),
+            self.replica.clone(),
+            mesh_dir.clone(),
+        ));
         self.spawn(address_book::run_registry_follower(
             address_book.clone(),
             (self.replica.clone(), store.clone()),
@@ -107,7 +112,10 @@ impl Node {
             responder.clone(),
             (self.host.peer, self.setup.clones.clone()),
         ));
-        if let Some(responder) = responder {
+        // An agent has no token to offer, and there may be thousands of them.
+        if let Some(responder) = responder
+            && self.role != mgmt_store::PeerRole::Agent
+        {
             let own_host = BootstrapHost::new(self.host.peer, self.host.name.as_str());
             let config = responder.config.clone();
             let invitation = move || responder.invitation();

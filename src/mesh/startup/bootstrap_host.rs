@@ -41,26 +41,38 @@ pub(super) async fn register_bootstrap_host(node: &Node) -> Result<(), RegisterB
     node.client
         .call(CommandBody::FeatureLevel { level: node.host.versions.max }, BOOTSTRAP_HOST_COMMAND_TIMEOUT)
         .await?;
-    if let Some(config) = &node.setup.bootstrap_config {
-        // A recovered or restored mesh begins with another id. Its secret was used up by the first hosts.
-        let uses = if node.replica.id() == BOOTSTRAP_HOST_ID { u32::from(config.expect) - 1 } else { 0 };
-        create_first_token(node, StateFile::BootstrapToken, PeerRole::Admin, Some(uses)).await?;
+    let record = |role, uses| TokenRecord { role, uses, ..local_token::local_token_record([0; 32], unix_ms()) };
+    // A recovered or restored mesh begins with another id. Its secret was used up by the first hosts.
+    let is_new = node.replica.id() == BOOTSTRAP_HOST_ID;
+    let config = node.setup.bootstrap_config.as_ref();
+    // This token comes first, because a host that is invited without it gives up.
+    match config.and_then(|config| config.admit_for) {
+        Some(duration) if is_new => {
+            let expires_ms = unix_ms().saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
+            let record = TokenRecord { expires_ms, ..record(PeerRole::Agent, None) };
+            create_first_token(node, StateFile::AgentToken, record).await?;
+        }
+        _ => node.setup.mesh_dir.remove(StateFile::AgentToken)?,
     }
-    create_first_token(node, StateFile::LocalToken, PeerRole::Master, None).await
+    if let Some(config) = config {
+        let uses = if is_new { u32::from(config.expect) - 1 } else { 0 };
+        create_first_token(node, StateFile::BootstrapToken, record(PeerRole::Admin, Some(uses))).await?;
+    }
+    create_first_token(node, StateFile::LocalToken, record(PeerRole::Master, None)).await
 }
 
+/// Generates a token with the limits of `record`, registers it and saves it.
 async fn create_first_token(
     node: &Node,
     file: StateFile,
-    role: PeerRole,
-    uses: Option<u32>,
+    record: TokenRecord,
 ) -> Result<(), RegisterBootstrapHostError> {
     let ca_hash = node.keyring.credentials().ca_certificates.first().map(|ca| ca.key_hash()).unwrap_or_default();
     let token = JoinToken::generate(node.host.cluster, ca_hash);
     let token = token.map_err(|e| RegisterBootstrapHostError::Token(e.to_string()))?;
     // A token without uses is only saved, so that a late host is refused and does not wait for one.
-    if uses != Some(0) {
-        let record = TokenRecord { role, uses, ..local_token::local_token_record(token.public_key(), unix_ms()) };
+    if record.uses != Some(0) {
+        let record = TokenRecord { public_key: token.public_key(), ..record };
         let create = CommandBody::TokenCreate { id: token.id.as_str().into(), token: record };
         node.client.call(create, BOOTSTRAP_HOST_COMMAND_TIMEOUT).await?;
     }

@@ -42,6 +42,10 @@ const FIRST_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5
 const REJOIN_ADVICE: &str =
     "Then run `mgmt join --seeds ADDRESS TOKEN` here once, so that this host stays a member between runs";
 
+/// Why a host that knows the bootstrap secret cannot join.
+const NOT_A_SEED: &str = "this host is not one of the seeds, and they created the mesh without --admit-for. Run \
+    `mgmt token create` on a member, and then `mgmt join --seeds ADDRESS TOKEN` here";
+
 /// A started member, and its announcement to other hosts on this machine.
 pub(crate) struct StartedMember {
     pub(crate) node: Arc<Node>,
@@ -229,7 +233,16 @@ impl MemberStart<'_> {
             ElectionResult::Join(mesh) => {
                 let token = mesh.token.unwrap_or_default().parse();
                 let token: JoinToken = token.map_err(|e| MembershipAttempt::cannot("join", e))?;
-                self.join(&mesh.addresses, &token, |dir| dir.save(StateFile::BootstrapToken, &token.to_string())).await
+                let remember = |dir: &MeshStateDir| {
+                    mesh.agent_token.iter().try_for_each(|token| dir.save(StateFile::AgentToken, token))?;
+                    dir.save(StateFile::BootstrapToken, &token.to_string())
+                };
+                self.join(&mesh.addresses, &token, remember).await
+            }
+            ElectionResult::JoinAsAgent(mesh) => {
+                let token = mesh.agent_token.ok_or_else(|| MembershipAttempt::Failed(NOT_A_SEED.to_owned()))?;
+                let token: JoinToken = token.parse().map_err(|e| MembershipAttempt::cannot("join", e))?;
+                self.join(&mesh.addresses, &token, |_| Ok(())).await
             }
         }
     }

@@ -6,6 +6,7 @@
 //! bootstrap suggests that a mesh exists. Every refusal says what to do instead.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_consensus::ClusterId;
@@ -19,6 +20,9 @@ use crate::settings::{GraphMeshUse, MeshFlags};
 
 /// The largest number of hosts that can bootstrap a mesh together.
 pub const BOOTSTRAP_HOSTS_MAX: u16 = 64;
+
+/// The longest `--admit-for`: the lifetime of a token, less a day for clock differences.
+const ADMIT_FOR_MAX: Duration = Duration::from_secs(364 * 24 * 3600);
 
 /// The identity that the state directory holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,6 +136,9 @@ pub fn decide_start(facts: &StartFacts) -> StartDecision {
         (false, Some(expect)) => {
             check_bootstrap_flags(flags, expect).map_or_else(StartDecision::Refuse, StartDecision::Bootstrap)
         }
+        (_, None) if flags.admit_for.is_some() => {
+            usage_error("--admit-for needs --expect: to let hosts join an existing mesh, use `mgmt token create`")
+        }
         (false, None) => decide_seed_join(facts),
         (true, None) if flags.token.is_some() => decide_local_join(facts),
         (true, None)
@@ -230,7 +237,18 @@ fn check_bootstrap_flags(flags: &MeshFlags, expect: u16) -> Result<BootstrapConf
         return Err(usage_failure("this token is for an existing mesh: remove --expect to join that mesh"));
     }
     let secret = SharedSecret::new(text).map_err(usage_failure)?;
-    Ok(BootstrapConfig { seeds: flags.seeds.clone(), expect, secret })
+    if let Some(duration) = flags.admit_for {
+        if flags.seeds.len() != usize::from(expect) {
+            let seeds = flags.seeds.len();
+            return Err(usage_failure(format!(
+                "--admit-for needs --seeds to name exactly the {expect} bootstrap hosts, but it names {seeds}"
+            )));
+        }
+        if duration.is_zero() || duration > ADMIT_FOR_MAX {
+            return Err(usage_failure("--admit-for must be more than 0 and at most 364 days"));
+        }
+    }
+    Ok(BootstrapConfig { seeds: flags.seeds.clone(), expect, secret, admit_for: flags.admit_for })
 }
 
 fn decide_seed_join(facts: &StartFacts) -> StartDecision {

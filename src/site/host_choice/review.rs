@@ -195,7 +195,7 @@ mod tests {
             Warning g:1: 'envv=test' matches no host. Did you mean '!env=test'?
             Warning g:1: 'stage=production' matches no host. Did you mean '!env=production'?
             Warning g:1: 'drain=true' matches no host"#]]
-            .assert_eq(&Vec::from_iter(found.iter().map(|it| format!("{:?} {}", it.severity, it.message))).join("\n"));
+        .assert_eq(&Vec::from_iter(found.iter().map(|it| format!("{:?} {}", it.severity, it.message))).join("\n"));
     }
 
     #[test]

@@ -264,11 +264,17 @@ impl Key {
         Self::of_text(format!("m/mgmt-announced/{host}"))
     }
 
+    /// The entry by which a host confirms that its restored exports are current.
+    #[must_use]
+    pub fn republished_by(host: &HostName) -> Self {
+        Self::of_text(format!("m/mgmt-republished/{host}"))
+    }
+
     /// The name of the map, if this is an entry of a map that the program does not keep for itself.
     #[must_use]
     pub fn user_map(&self) -> Option<&str> {
         let (map, _) = self.as_str().strip_prefix(Space::Maps.prefix())?.split_once('/')?;
-        let is_internal = ["mgmt-announced", "mgmt-exports-complete"].contains(&map)
+        let is_internal = ["mgmt-announced", "mgmt-exports-complete", "mgmt-republished"].contains(&map)
             || [Self::ONCE, Self::BREAK_REQUESTS, Self::REBOOT_TURNS]
                 .iter()
                 .any(|prefix| self.as_str().starts_with(prefix));

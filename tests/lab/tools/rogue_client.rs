@@ -42,7 +42,7 @@ impl MaliciousPeer {
         protocol: &[u8],
         window: u32,
     ) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mgmt_consensus::quic::PROVIDER.clone();
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()

@@ -62,8 +62,7 @@ fn process_ids(reader: &PageReader) -> [String; 3] {
 fn no_request_fails_during_releases_and_restarts() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS, SSH_NEEDS);
     let mut reader = boot();
-    let page = how_to("deploy-behind-a-load-balancer")
-        .replace("        mode http\n", "        mode http\n        retries 0\n");
+    let page = how_to("deploy-behind-a-load-balancer").replace("  mode http\n", "  mode http\n  retries 0\n");
     assert!(page.contains("retries 0"));
     let (release, restart) = page.split_once("## Restart without a change").unwrap();
     let mut seen = 0;

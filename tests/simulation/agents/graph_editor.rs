@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use super::COLLECTED;
 use crate::run::SimulationRun;

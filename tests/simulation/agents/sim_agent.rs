@@ -200,15 +200,14 @@ impl SimAgent {
     /// Passes the exports and collects of the graph to the exchange.
     fn publish_wants(&self, assembled: &AssembledGraph, edition: u64) {
         let host = HostName::parse(&self.estate.name).expect("it is a name");
-        match embed_sources::encode_exports(&host, &assembled.exchange.exports) {
-            Ok(exports) => {
-                self.estate.ledger.record_set(self.estate.number, edition, exports.items());
-                self.board.set_requests(Ok(Some(exports)), assembled.exchange.collected_kinds.clone(), None);
-                // If the edit has not changed the exports, they are published already.
-                self.estate.publishes(&self.board.status().publish_state);
-            }
-            Err(wrong) => self.broke("exports can be published", wrong.join("; ")),
+        let encoded = embed_sources::encode_exports(&host, &assembled.exchange.exports);
+        if let Some(failure) = encoded.failures.first() {
+            return self.broke("exports can be published", failure.to_string());
         }
+        self.estate.ledger.record_set(self.estate.number, edition, encoded.exports.items());
+        self.board.set_requests(Some(encoded), assembled.exchange.collected_kinds.clone(), None);
+        // If the edit has not changed the exports, they are published already.
+        self.estate.publishes(&self.board.status().publish_state);
     }
 
     fn adopt(&mut self, assembled: AssembledGraph, again: bool) {

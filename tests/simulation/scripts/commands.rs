@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_mesh::members::release::{ReleaseClient, ReleaseError};
 use mgmt_store::{CommandBody, Key};
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::checks::{RuleResult, violated};
 use crate::host::name_of;

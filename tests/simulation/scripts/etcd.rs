@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, join_all};
 use futures_util::{StreamExt as _, stream};
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_etcd::access::{Caller, Rights};
 use mgmt_etcd::messages::{
     DELETE, DeleteRangeRequest, KeyValue, Lease, LeaseGrantRequest, PUT, PutRequest, RangeRequest, RequestOp,
@@ -16,7 +17,6 @@ use mgmt_etcd::status::{Code, Status};
 use mgmt_store::client::replica_proposer::ReplicaProposer;
 use mgmt_store::{CommandBody, LeaseId};
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use super::mesh::{AGENT, CorruptibleStore, PATIENCE, ScriptHost, ScriptMesh, name, pause, peer, role, within};
 use super::{RESUME, others, require};

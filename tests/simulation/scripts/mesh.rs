@@ -15,6 +15,7 @@ use mgmt_consensus::participant::{AttachOptions, FeedStatus, GroupReplica};
 use mgmt_consensus::replica::autopilot::{AutopilotHooks, run_autopilot};
 use mgmt_consensus::replica::request_handler::{AnswerFuture, HostRegistration, LeaderTime, Rejected, RequestHandler};
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup};
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::transport::memory::{MemoryNetwork, PathProperties};
 use mgmt_consensus::{Participant, PeerId, RaftId, RaftMember, RaftSettings, StateMachine};
 use mgmt_mesh::members::release::answer_votes_request;
@@ -30,7 +31,6 @@ use mgmt_store::{
     StoreMachine,
 };
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use crate::checks::{RuleResult, violated};
 use crate::host::{CLUSTER, name_of};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_mesh::control::key_watch::{CUT_OFF_AFTER, KeyWatch, KeyWatches, OlderChanges, WatchItem};
 use mgmt_store::client::watch::{Filter, StoreWatches};
 use mgmt_store::{KeyChange, Proposer};
 use openraft::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 
 use super::mesh::{AGENT, PATIENCE, ScriptMesh, pause, within};
 use super::{RESUME, others, require};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use openraft::Instant as _;
-use openraft_rt_sim::SimRuntime;
 
 use super::*;
+use crate::testing::SimRuntime;
 
 type Simulated = SimulatedDisk<SimRuntime>;
 

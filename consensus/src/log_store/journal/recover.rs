@@ -99,6 +99,27 @@ pub(crate) struct LiveSegment {
     pub(crate) highest_index: Option<u64>,
 }
 
+/// Where the last frame of a journal is.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct LastFrame {
+    pub(super) slot: usize,
+    pub(super) offset: usize,
+    pub(super) bytes: usize,
+    sequence: u64,
+    key: frame::FrameKey,
+}
+
+impl LastFrame {
+    /// Whether `bytes` are this frame, complete and intact.
+    pub(super) fn matches(&self, bytes: &[u8]) -> bool {
+        frame::JournalFrameHeader::read_at_offset(bytes, 0, self.key).is_some_and(|header| {
+            header.kind == JournalFrameKind::Batch
+                && header.sequence == self.sequence
+                && header.payload(bytes, 0).is_some_and(|(_, is_whole)| is_whole)
+        })
+    }
+}
+
 /// The state of a recovered journal.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct RecoveredJournal {
@@ -116,8 +137,8 @@ pub(crate) struct RecoveredJournal {
     pub(crate) sequence: u64,
     /// The number of the next segment.
     pub(crate) next_number: u32,
-    /// The last frame, as slot, offset and length. It is the only frame that may not have been synced.
-    pub(crate) last_frame: Option<(usize, usize, usize)>,
+    /// The last frame. It is the only frame that may not have been synced.
+    pub(crate) last_frame: Option<LastFrame>,
     /// An incomplete frame was ignored.
     pub(crate) torn: bool,
     /// The key of the last segment.
@@ -317,7 +338,7 @@ struct Replay {
     number: u32,
     highest_index: Option<u64>,
     started: bool,
-    last_frame: Option<(usize, usize, usize)>,
+    last_frame: Option<LastFrame>,
 }
 
 impl Replay {
@@ -362,7 +383,8 @@ impl Replay {
                 Err(_) if !whole => break,
                 result => result.map_err(|why| (at, why))?,
             }
-            self.last_frame = Some((self.slot, at, taken));
+            self.last_frame =
+                Some(LastFrame { slot: self.slot, offset: at, bytes: taken, sequence: header.sequence, key: self.key });
             self.next_sequence =
                 self.next_sequence.checked_add(1).ok_or((at, "the frame number is above the limit".to_owned()))?;
             at += taken;

@@ -1,10 +1,10 @@
 //! The transport suite on two runtimes, and each fault on a virtual clock.
 
+use crate::testing::{SimInstant, SimRuntime};
 use crate::transport::CALLS_IN_FLIGHT_MAX;
 use std::collections::BTreeMap;
 
-use openraft::TokioRuntime;
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
 use crate::transport::suite::bench::TestNetwork;

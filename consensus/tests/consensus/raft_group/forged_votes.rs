@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mgmt_consensus::limits::{TERM_AND_INDEX_MAX, TERM_LEAP_MAX};
+use mgmt_consensus::testing::SimRuntime;
 use mgmt_consensus::transport::memory::MemoryTransport;
 use mgmt_consensus::transport::{Lane, ReplyHandle as _, Transport as _};
 use mgmt_consensus::types::{CommittedLeaderId, LogId, Vote};
@@ -9,7 +10,6 @@ use mgmt_consensus::wire::envelope::Envelope;
 use mgmt_consensus::wire::{self, AppendReply, VoteMessage, VoteReply, WireAnswer, WireRequest};
 use openraft::AsyncRuntime as _;
 use openraft::vote::RaftLeaderId as _;
-use openraft_rt_sim::SimRuntime;
 
 use super::*;
 

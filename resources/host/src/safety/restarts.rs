@@ -18,6 +18,9 @@ pub trait ServiceDrain: Debug + Send + Sync {
     /// Whether other hosts may send requests to this service.
     fn is_announced(&self, service: &str) -> bool;
 
+    /// Notes that collected values are about to restart the service.
+    fn skip_drain(&self, service: &str);
+
     /// Withdraws the announcements that depend on the service, and waits at most `limit` for that to take effect.
     fn drain(self: Arc<Self>, service: String, limit: Duration) -> BoxedFuture<DrainGuard>;
 }
@@ -30,18 +33,22 @@ pub struct ServiceRestarts {
 }
 
 impl ServiceRestarts {
-    /// Whether a stop or a restart has to wait for a drain. One that collected values cause does not, because each
-    /// drain changes those values on other hosts.
-    pub fn needs_drain(&self, service: &str, context: &ApplyContext) -> bool {
-        !context.follows_update && self.drain.get().is_some_and(|drain| drain.is_announced(service))
+    /// Whether other hosts may send requests to this service.
+    pub fn is_announced(&self, service: &str) -> bool {
+        self.drain.get().is_some_and(|drain| drain.is_announced(service))
     }
 
-    /// Drains a running service if it [needs that](Self::needs_drain). Uses at most half of the time to the deadline.
+    /// Drains a running service before a stop or a restart, in at most half of the time to the deadline. It does not if
+    /// collected values cause the restart, because each drain changes those values on other hosts.
     ///
     /// # Errors
     /// The action was cancelled meanwhile.
     pub async fn drain(&self, service: String, context: &ApplyContext) -> Result<Option<DrainGuard>, Fault> {
-        let (Some(drain), true) = (self.drain.get(), self.needs_drain(&service, context)) else { return Ok(None) };
+        let Some(drain) = self.drain.get() else { return Ok(None) };
+        if context.follows_update {
+            drain.skip_drain(&service);
+            return Ok(None);
+        }
         let limit = context.deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(Instant::now()) / 2);
         tokio::select! {
             biased;

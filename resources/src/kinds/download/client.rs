@@ -62,7 +62,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Always passed explicitly, because the default provider of rustls depends on the features that other crates enable.
-static CRYPTO_PROVIDER: LazyLock<Arc<CryptoProvider>> =
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is the provider that we build with")]
+pub(super) static CRYPTO_PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 /// An HTTP client. It reads certificates and connects only when the first download starts.

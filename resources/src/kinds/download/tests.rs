@@ -228,7 +228,7 @@ fn secure(directory: &Path, response: String) -> (PathBuf, Server) {
     let key = KeyPair::generate().unwrap();
     let certificate = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &authority).unwrap();
     let private = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = rustls::ServerConfig::builder_with_provider(super::client::CRYPTO_PROVIDER.clone())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -596,7 +596,7 @@ impl Svc {
     /// Takes the host out of its load balancers, unless the service is down anyway.
     async fn drain(&self, context: &ApplyContext) -> Result<Option<DrainGuard>, Fault> {
         let restarts = &self.host.safety.restarts;
-        if !restarts.needs_drain(&self.exclusive_name(), context) {
+        if !restarts.is_announced(&self.exclusive_name()) {
             return Ok(None);
         }
         let unit = self.manager().read_unit(&self.unit).await?;

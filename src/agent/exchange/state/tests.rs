@@ -30,17 +30,13 @@ fn set_known_exports(state: &ExchangeState, known: KnownExports) {
 #[test]
 fn invalid_exports_are_refused_until_they_are_corrected() {
     let state = ExchangeState::new(Arc::default());
-    let refused = PublishState::Refused("no such file".into());
-    let invalid = || Err("no such file".to_owned());
-    state.set_requests(invalid(), kinds(&[]), None);
-    assert_eq!(state.status().publish_state, refused, "also without earlier exports");
-    state.set_requests(Ok(Some(exports())), kinds(&[]), None);
-    assert_eq!(state.status().publish_state, PublishState::Pending(None));
-    state.set_requests(invalid(), kinds(&[]), None);
-    assert!(state.requests().exports.is_some(), "the earlier exports stay published");
+    let failure = ExportFailure { resource: "file[@@a]".into(), fault: "no such file".into(), missing_source: None };
+    state.set_requests(Some(EncodedExports { exports: exports(), failures: vec![failure.clone()] }), kinds(&[]), None);
+    assert_eq!(state.failures(), [failure]);
+    assert_eq!(state.status().publish_state, PublishState::Pending(None), "withdrawals are still published");
     state.set_publish_state(state.requests().version, PublishState::Published(7));
-    assert_eq!(state.status().publish_state, refused, "revision 7 has the earlier exports");
-    state.set_requests(Ok(Some(exports())), kinds(&[]), None);
+    assert_eq!(state.status().publish_state, PublishState::Refused("file[@@a]: no such file".into()));
+    state.set_requests(Some(EncodedExports { exports: exports(), failures: Vec::new() }), kinds(&[]), None);
     state.set_publish_state(state.requests().version, PublishState::Published(8));
     assert_eq!(state.status().publish_state, PublishState::Published(8));
     state.set_publish_state(state.requests().version - 1, PublishState::Pending(None));
@@ -50,7 +46,7 @@ fn invalid_exports_are_refused_until_they_are_corrected() {
 #[test]
 fn the_cache_is_marked_before_new_exports_are_visible() {
     let state = ExchangeState::new(Arc::new(known(1, &["file"], "cached")));
-    state.set_requests(Ok(None), kinds(&["file"]), None);
+    state.set_requests(None, kinds(&["file"]), None);
     let requests = state.requests().version;
     let marked = Cell::new(0);
     for (revision, file, version) in [(2, "cached", 1), (3, "cached", 1), (4, "new", 2)] {
@@ -64,9 +60,9 @@ fn the_cache_is_marked_before_new_exports_are_visible() {
 #[test]
 fn exports_for_older_requests_are_not_used() {
     let state = ExchangeState::new(Arc::new(known(1, &["file", "exec"], "cached")));
-    state.set_requests(Ok(None), kinds(&["file"]), None);
+    state.set_requests(None, kinds(&["file"]), None);
     let older = state.requests().version;
-    state.set_requests(Ok(None), kinds(&["file", "exec"]), None);
+    state.set_requests(None, kinds(&["file", "exec"]), None);
     state.set_known_exports(older, known(2, &["file"], "new"), |version| panic!("{version} is marked"));
     assert!(state.status().exports.known.covers("exec"), "the cached exports stay");
     assert!(state.incomplete().is_some_and(|incomplete| incomplete.can_complete));
@@ -75,10 +71,10 @@ fn exports_for_older_requests_are_not_used() {
 #[test]
 fn a_graph_without_collects_keeps_the_known_exports() {
     let state = ExchangeState::new(Arc::new(known(1, &["file"], "cached")));
-    state.set_requests(Ok(Some(exports())), kinds(&[]), None);
+    state.set_requests(Some(EncodedExports { exports: exports(), failures: Vec::new() }), kinds(&[]), None);
     state.set_nothing_collected(state.requests().version);
     assert!(state.status().live && state.followed_exports().is_none());
-    state.set_requests(Ok(None), kinds(&["file"]), None);
+    state.set_requests(None, kinds(&["file"]), None);
     assert!(!state.status().live, "nothing has followed the exports of this kind");
     assert!(state.status().exports.known.covers("file"));
 }
@@ -88,7 +84,7 @@ fn the_progress_is_the_revision_that_the_graph_reflects() {
     let store = StoreHandle::default();
     let state = ExchangeState::new(Arc::default());
     let settled = || state.progress(&store).settled;
-    state.set_requests(Ok(None), kinds(&["file"]), None);
+    state.set_requests(None, kinds(&["file"]), None);
     assert_eq!(settled(), 0, "the store has not been read yet");
     set_known_exports(&state, known(5, &["file"], "one"));
     assert_eq!(settled(), 0, "the graph has none of these exports yet");

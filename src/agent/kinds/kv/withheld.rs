@@ -2,9 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mgmt_host::HostServices;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+/// A host whose entry disappeared within this time is probably being drained too.
+const RECENT_PEER_TIME: Duration = Duration::from_secs(10);
+/// The time that a service gets to answer again after collected values have restarted it.
+const UNDRAINED_RESTART_TIME: Duration = Duration::from_secs(15);
 
 /// Why an entry is withdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +40,10 @@ struct Withheld {
     maps: BTreeMap<Box<str>, Withdrawal>,
     /// A map is listed once for each drain that holds it.
     drained: Vec<Box<str>>,
+    /// When another host last had an entry in each map.
+    peers_seen: BTreeMap<Box<str>, Instant>,
+    /// When collected values last restarted a service that each map's entry depends on.
+    undrained_restarts: BTreeMap<Box<str>, Instant>,
     is_rebooting: bool,
 }
 
@@ -58,6 +69,24 @@ impl WithheldEntries {
             .get(map)
             .copied()
             .or_else(|| state.drained.iter().any(|it| **it == *map).then_some(Withdrawal::Drain))
+    }
+
+    pub(crate) fn record_peer(&self, map: &str) {
+        self.state().peers_seen.insert(map.into(), Instant::now());
+    }
+
+    pub(crate) fn had_peer_recently(&self, map: &str) -> bool {
+        self.state().peers_seen.get(map).is_some_and(|seen| seen.elapsed() < RECENT_PEER_TIME)
+    }
+
+    pub(crate) fn record_undrained_restart(&self, map: &str) {
+        self.state().undrained_restarts.insert(map.into(), Instant::now());
+    }
+
+    /// Whether the entry stays although its `wait` is not met. Withdrawing it would change the collected values again,
+    /// and so restart the service on all peers.
+    pub(crate) fn is_restarting_undrained(&self, map: &str) -> bool {
+        self.state().undrained_restarts.get(map).is_some_and(|start| start.elapsed() < UNDRAINED_RESTART_TIME)
     }
 
     pub(crate) fn begin_drain(&self, map: &str) {

@@ -74,6 +74,13 @@ pub(super) fn applied_health(control: &AgentControlHandler, open: &OpenApply, ch
         ..ResourceFacts::new(id.to_string(), Some(Reason::Failed))
     });
     resources.extend(failed);
+    for mut export in control.exchange_report.export_problems(&resources) {
+        if exemption(&export, open, control.host.noop).is_some() {
+            export.role = VerificationRole::Ignored;
+            unverified.push(format!("{} (was already failing)", export.name));
+        }
+        resources.push(export);
+    }
     let facts = HealthFacts { conditions: control.conditions(), resources };
     let judged = verdict(&facts, Consumer::Verification);
     let waiting = judged.resources_with(Grade::Unverified).chain(judged.resources_with(Grade::Unmet));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_base::control::host::EnforcedGraph;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
+use mgmt_base::verdict::{Consumer, Grade, ResourceFacts, verdict};
 use mgmt_engine::Id;
 use mgmt_engine::report::VertexState;
 use mgmt_host::system::paths::normalize_path;
@@ -48,7 +48,7 @@ impl AgentControlHandler {
     /// The command measures the duration itself. Blocks.
     pub(in crate::run) fn final_report(&self, ending: RunEnding) -> FinalReport {
         let vertices = self.snapshot().vertices;
-        let health = HealthFacts::new(self.conditions(), &vertices);
+        let health = self.health_of(&vertices);
         let verdict = verdict(&health, Consumer::Run);
         let of_host = verdict.conditions.iter().filter(|(grade, _)| *grade >= Grade::Unmet);
         let unmet = verdict.resources_with(Grade::Unmet).filter(|it| it.state != VertexState::Blocked);

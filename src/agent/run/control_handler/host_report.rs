@@ -86,6 +86,17 @@ impl AgentControlHandler {
             since: self.failing_since(vertex),
             at: index.get(&vertex.id).map(|resource| printable(&resource.at)),
         };
+        let others = Vec::from_iter(snapshot.vertices.iter().filter_map(ResourceFacts::of_vertex));
+        let exports = self.exchange_report.export_problems(&others);
+        let place_export = |facts: &ResourceFacts| PlacedProblem {
+            resource: printable(&facts.name),
+            standing: facts.state.word().to_owned(),
+            fault: facts.text.as_deref().map(abridged),
+            since: None,
+            at: None,
+        };
+        let placed = exports.iter().map(place_export).chain(problems.iter().map(place));
+        let all = exports.iter().chain(problems.iter().map(|(facts, _)| facts));
         let public = |pause: ReportedPause| ReportedPause { message: None, ..pause };
         let site = self.deploys.obedience();
         HostSummary {
@@ -95,9 +106,9 @@ impl AgentControlHandler {
             labels: self.options().site.facts.labels,
             last_change: self.records.last_change(),
             refusal,
-            failing: problems.iter().filter(|(facts, _)| facts.is_failing()).count() as u64,
-            problems: problems.iter().take(REPORTED_RESOURCES_MAX).map(place).collect(),
-            more_problems: problems.len().saturating_sub(REPORTED_RESOURCES_MAX) as u64,
+            failing: all.filter(|facts| facts.is_failing()).count() as u64,
+            problems: placed.take(REPORTED_RESOURCES_MAX).collect(),
+            more_problems: (exports.len() + problems.len()).saturating_sub(REPORTED_RESOURCES_MAX) as u64,
             pauses: self.reported_pauses().into_iter().take(REPORTED_RESOURCES_MAX).map(public).collect(),
             warnings,
             health: Some(health),

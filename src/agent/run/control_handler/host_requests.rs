@@ -9,7 +9,7 @@ use mgmt_base::control::status::HostOverview;
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
-use mgmt_base::verdict::{Consumer, HealthFacts, verdict};
+use mgmt_base::verdict::{Consumer, verdict};
 use mgmt_engine::Id;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::resource::CheckEffect;
@@ -167,7 +167,7 @@ impl AgentControlHandler {
         let kinds = self.engine.counts();
         // A second pass over a large graph would double the time of a scrape.
         let is_all_ok = kinds.values().flat_map(|counts| counts.states.keys()).all(|state| state.is_right());
-        let health = if is_all_ok { HealthFacts::new(self.conditions(), &[]) } else { self.health() };
+        let health = if is_all_ok { self.health_of(&[]) } else { self.health() };
         let figures = AgentFigures {
             mesh,
             kinds,

@@ -434,6 +434,12 @@ impl DeployExecutor {
             }
             resources.push(facts);
         }
+        for mut export in self.control.exchange_report.export_problems(&resources) {
+            if baseline.excuses(&export) {
+                export.role = VerificationRole::Ignored;
+            }
+            resources.push(export);
+        }
         HealthFacts { conditions: self.control.conditions(), resources }
     }
 

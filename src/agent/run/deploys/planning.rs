@@ -354,8 +354,16 @@ impl AgentControlHandler {
         let present: BTreeMap<_, _> = present.collect();
         let (earlier, old_failures) = self.earlier_runs(planned, owners, &present)?;
         let paused = paused_vertices(&self.pauses.in_force(), index);
-        let input =
-            PlanInput { guards, earlier, waiting: exchange.waiting.clone(), paused, values: planned.values.clone() };
+        let failed_exports =
+            block_in_place(|| crate::exchange::embed_sources::find_failures(&self.hostname, &exchange.exports));
+        let input = PlanInput {
+            guards,
+            earlier,
+            waiting: exchange.waiting.clone(),
+            paused,
+            values: planned.values.clone(),
+            failed_exports,
+        };
         let mut plan = plan_graph(graph, &input).await;
         planned.describe_restart(&mut plan.results);
         let forecast = planned.forecast(&plan.results, &present, &self.deploys.state().baseline(present.values()));

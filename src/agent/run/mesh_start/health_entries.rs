@@ -16,7 +16,7 @@ use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::node::Node;
 use mgmt_store::model::event::LeaseId;
 
-use crate::drain::Drainer;
+use crate::drain::{Drainer, other_entry};
 use crate::exchange::ExchangeReport;
 use crate::kinds::kv::{Withdrawal, WithheldEntries};
 
@@ -42,8 +42,16 @@ pub(super) async fn keep_alive(
         }
         let node = mesh_handle.wait_for_any_member(None).await;
         let next_round = tokio::time::sleep(ROUND);
-        let unwell: BTreeMap<Id, _> =
-            entries.iter().filter_map(|(id, _)| Some((id.clone(), problem_before(&engine, id)?))).collect();
+        let mut unwell = BTreeMap::new();
+        for (id, map) in &entries {
+            if other_entry(&node, map).is_some() {
+                withheld.record_peer(map);
+            }
+            match problem_before(&engine, id) {
+                Some(Withdrawal::UnmetCondition) if withheld.is_restarting_undrained(map) => {}
+                problem => unwell.extend(problem.map(|problem| (id.clone(), problem))),
+            }
+        }
         let reboot = withheld.is_rebooting().then_some(Withdrawal::Reboot);
         let withdrawal = |id| reboot.or(unwell.get(id).copied().filter(|_| unwell_before.contains_key(id)));
         let before =

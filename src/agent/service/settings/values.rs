@@ -53,6 +53,7 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
         "mesh.expect" => {
             json!(u16::try_from(convert::count(node)?).map_err(|_| invalid("the number is too large".to_owned()))?)
         }
+        "mesh.admit_for" => json!(convert::whole_time(node, TimeUnit::Seconds)?),
         "mesh.listen" => json!(parse_listen_address(text()?).map_err(|failure| invalid(failure.to_string()))?),
         "mesh.seeds" => {
             let seeds: Vec<_> =

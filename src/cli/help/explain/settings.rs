@@ -34,7 +34,12 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
             "",
             "A file containing the join token or, with `expect`, the bootstrap hosts' shared secret.",
         ),
-        key_doc("mesh.expect", "", "Bootstrap a mesh of this many hosts, once a quorum agrees."),
+        key_doc("mesh.expect", "", "Bootstrap a mesh of this many hosts: the seeds, if there are exactly that many."),
+        key_doc(
+            "mesh.admit_for",
+            "",
+            "For this long after the bootstrap, such as `30d`, other hosts with the secret may join as agents.",
+        ),
         key_doc("mesh.zone", "", "The location, such as eu/dc1/rack7. Masters are spread over zones."),
         key_doc(
             "mesh.new_cluster",

@@ -19,6 +19,8 @@ pub fn check_members(list: &MemberList) -> Vec<Finding> {
         findings.push(Finding::bad("disks", format!("the disk is full on {}", names(&full)), remedy));
     }
     findings
+        .extend(list.weaknesses.iter().map(|found| Finding::warning("quorum", found.problem.clone(), &found.remedy)));
+    findings
 }
 
 fn names(members: &[&Member]) -> String {

@@ -30,6 +30,10 @@ pub(super) struct ElectionPeer {
     last_seen: Moment,
     /// It has voted for this host.
     pub(super) voted_for_me: bool,
+    /// The fingerprint of its seeds.
+    pub(super) seeds: Option<HexId>,
+    /// Some host has reached it at the address of a seed.
+    pub(super) is_seed: bool,
 }
 
 impl ElectionPeer {
@@ -67,19 +71,13 @@ impl AddressProgress {
 }
 
 /// The other hosts, and the addresses to ask.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ElectionPeers {
     peers: BTreeMap<HexId, ElectionPeer>,
     addresses: BTreeMap<SocketAddr, AddressProgress>,
 }
 
 impl ElectionPeers {
-    pub(super) fn new(seeds: &[SocketAddr], now: Moment) -> Self {
-        let mut this = Self { peers: BTreeMap::new(), addresses: BTreeMap::new() };
-        this.add_addresses(seeds, now);
-        this
-    }
-
     /// Adds addresses to ask.
     pub(super) fn add_addresses(&mut self, addresses: &[SocketAddr], now: Moment) {
         for address in addresses {
@@ -124,14 +122,13 @@ impl ElectionPeers {
     pub(super) fn record_message(
         &mut self,
         own_host: &BootstrapHost,
-        sender: &BootstrapHost,
-        address: SocketAddr,
+        sender: &KnownBootstrapHost,
         seen: &[KnownBootstrapHost],
         now: Moment,
     ) {
         // A host that has lost its disk keeps its name but gets a new peer id. Its old vote is lost, too.
-        self.peers.retain(|peer, other| *peer == sender.peer || other.identity.host != sender.host);
-        self.update(sender, &[address], Some(now), now);
+        self.peers.retain(|peer, other| *peer == sender.who.peer || other.identity.host != sender.who.host);
+        self.update(sender, Some(now), now);
         for known in seen {
             let has_same_name =
                 |other: &ElectionPeer| other.identity.host == known.who.host && other.identity.peer != known.who.peer;
@@ -139,18 +136,13 @@ impl ElectionPeers {
                 && known.who.host != own_host.host
                 && !self.peers.values().any(|other| has_same_name(other) && other.last_message.is_some())
             {
-                self.update(&known.who, &known.addresses, None, now);
+                self.update(known, None, now);
             }
         }
     }
 
-    fn update(
-        &mut self,
-        identity: &BootstrapHost,
-        addresses: &[SocketAddr],
-        message_time: Option<Moment>,
-        now: Moment,
-    ) {
+    fn update(&mut self, known: &KnownBootstrapHost, message_time: Option<Moment>, now: Moment) {
+        let KnownBootstrapHost { who: identity, addresses, seeds, is_seed } = known;
         if self.peers.len() >= KNOWN_MAX && !self.peers.contains_key(&identity.peer) {
             return;
         }
@@ -160,7 +152,16 @@ impl ElectionPeers {
             last_message: None,
             last_seen: now,
             voted_for_me: false,
+            seeds: None,
+            is_seed: false,
         });
+        // What the host itself says counts more than hearsay.
+        if message_time.is_some() || !other.is_present(now) {
+            other.is_seed = *is_seed || (other.is_seed && other.seeds == *seeds);
+            other.seeds = *seeds;
+        } else if other.seeds == *seeds {
+            other.is_seed |= is_seed;
+        }
         (other.last_message, other.last_seen) = (message_time.or(other.last_message), now);
         for address in addresses {
             if other.addresses.len() < ADDRESSES_MAX && address.port() != 0 {
@@ -188,13 +189,15 @@ impl ElectionPeers {
             .map(|other| KnownBootstrapHost {
                 who: other.identity.clone(),
                 addresses: other.addresses.iter().copied().collect(),
+                seeds: other.seeds,
+                is_seed: other.is_seed,
             })
             .collect()
     }
 
-    /// The peer ids of the hosts that any host has lately seen.
-    pub(super) fn seen_lately(&self, now: Moment) -> BTreeSet<HexId> {
-        self.peers.iter().filter(|(_, other)| other.is_seen_lately(now)).map(|(peer, _)| *peer).collect()
+    /// The peer ids of the hosts with a property.
+    pub(super) fn ids(&self, is_selected: impl Fn(&ElectionPeer) -> bool) -> BTreeSet<HexId> {
+        self.peers.iter().filter(|(_, other)| is_selected(other)).map(|(peer, _)| *peer).collect()
     }
 
     /// The number of hosts with a property.

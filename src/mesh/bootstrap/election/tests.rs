@@ -56,6 +56,12 @@ struct Simulation {
     last_id: u64,
     hosts: Vec<Host>,
     seeds: Vec<SocketAddr>,
+    /// The first this many hosts bootstrap the mesh.
+    expect: u16,
+    /// Set if the seeds are exactly those hosts.
+    fingerprint: Option<HexId>,
+    /// Behind NAT, a host may be unable to reach its own address.
+    has_hairpin: bool,
     blocked: BTreeSet<(usize, usize)>,
     loses_messages: bool,
     contested: bool,
@@ -83,7 +89,13 @@ impl Simulation {
             1 => vec![address(usize::try_from(random.below(count as u64)).unwrap())],
             _ => vec![address(0), address(count - 1)],
         };
+        let expect = u16::try_from(count).unwrap();
+        let fingerprint = (seeds.len() == count).then_some(HexId(1));
+        let count = if fingerprint.is_some() { count + random.below(8_usize) } else { count };
         let mut simulation = Self {
+            expect,
+            fingerprint,
+            has_hairpin: random.chance(50),
             last_fault_ms: random.below(FAULTS_MS_MAX),
             loses_messages: random.chance(50),
             contested,
@@ -121,6 +133,9 @@ impl Simulation {
     }
 
     fn is_delivered(&mut self, from: usize, to: usize) -> bool {
+        if from == to && !self.has_hairpin {
+            return false;
+        }
         !(self.has_faults() && (self.blocked.contains(&(from, to)) || (self.loses_messages && self.random.chance(20))))
     }
 
@@ -142,9 +157,10 @@ impl Simulation {
         }
         let (identity, promised) = (state.identity.clone().unwrap(), state.promised.clone());
         let now = Moment::from_millis(self.now_ms);
-        let expect = u16::try_from(self.hosts.len()).unwrap();
-        self.hosts[host].election =
-            Some(BootstrapElection::new(identity, expect, promised, &self.seeds, "FILE".to_owned(), now));
+        let mut election =
+            BootstrapElection::new(identity, self.expect, promised, self.fingerprint, "FILE".to_owned(), now);
+        election.set_seed_addresses(&Vec::from_iter(self.seeds.iter().map(|seed| vec![*seed])), now);
+        self.hosts[host].election = Some(election);
         self.step(host, ElectionEvent::Tick);
     }
 
@@ -174,7 +190,13 @@ impl Simulation {
 
     fn mesh(&self, host: usize) -> Option<MeshInvitation> {
         let cluster = HexId(u128::from(self.hosts[host].member?));
-        Some(MeshInvitation { cluster, token: Some("token".to_owned()), addresses: vec![address(host)] })
+        Some(MeshInvitation {
+            cluster,
+            token: Some("token".to_owned()),
+            addresses: vec![address(host)],
+            seeds: self.fingerprint,
+            agent_token: None,
+        })
     }
 
     fn announce_soon(&mut self, host: usize) {
@@ -182,11 +204,19 @@ impl Simulation {
         self.schedule(0, SimulatedEvent::Announce { host, restarts, interval: ANNOUNCE_MS_MIN });
     }
 
+    fn is_bootstrap_host(&self, host: usize) -> bool {
+        host < usize::from(self.expect)
+    }
+
     fn announce(&mut self, host: usize) {
+        if !self.is_bootstrap_host(host) {
+            return;
+        }
         let (Some(mesh), from) = (self.mesh(host), self.hosts[host].identity.clone().unwrap()) else { return };
         let request = BootstrapRequest {
             from,
-            expect: u16::try_from(self.hosts.len()).unwrap(),
+            expect: self.expect,
+            seeds: self.fingerprint,
             what: BootstrapRequestKind::Come(mesh),
             seen: vec![],
         };
@@ -208,6 +238,10 @@ impl Simulation {
         election.step(event, Moment::from_millis(self.now_ms), &mut actions);
         let restarts = self.hosts[host].restarts;
         for action in actions {
+            if let ElectionAction::Finish(result) = &action {
+                let is_agent = matches!(result, ElectionResult::JoinAsAgent(_));
+                assert_eq!(is_agent, !self.is_bootstrap_host(host), "h{host}: {result:?}");
+            }
             match action {
                 ElectionAction::Report(_) => {}
                 ElectionAction::Ask { address, request } => {
@@ -233,7 +267,7 @@ impl Simulation {
                     (self.hosts[host].election, self.hosts[host].unsaved_cluster) = (None, Some(cluster));
                     self.schedule(duration, SimulatedEvent::Founded { host, restarts });
                 }
-                ElectionAction::Finish(ElectionResult::Join(mesh)) => {
+                ElectionAction::Finish(ElectionResult::Join(mesh) | ElectionResult::JoinAsAgent(mesh)) => {
                     let duration = 20 + self.random.below(300);
                     (self.hosts[host].election, self.hosts[host].is_joining) = (None, true);
                     let cluster = u64::try_from(mesh.cluster.0).unwrap();
@@ -413,7 +447,7 @@ fn step(election: &mut BootstrapElection, event: ElectionEvent) -> Vec<ElectionA
 }
 
 fn request(peer: u128, what: BootstrapRequestKind, request_id: u64) -> ElectionEvent {
-    let request = BootstrapRequest { from: host(peer), expect: 3, what, seen: vec![] };
+    let request = BootstrapRequest { from: host(peer), expect: 3, what, seen: vec![], seeds: None };
     ElectionEvent::Request { from: address(usize::try_from(peer).unwrap()), request, request_id }
 }
 
@@ -429,7 +463,7 @@ fn sent_votes(actions: &[ElectionAction]) -> Vec<(u64, Option<u128>)> {
 
 #[test]
 fn a_vote_is_saved_before_it_is_sent_and_never_changes() {
-    let mut election = BootstrapElection::new(host(9), 3, None, &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(9), 3, None, None, "FILE".to_owned(), Moment::START);
     assert_eq!(
         step(&mut election, request(2, BootstrapRequestKind::Promise, 1)),
         [ElectionAction::SaveVote(host(2))],
@@ -448,20 +482,20 @@ fn a_vote_is_saved_before_it_is_sent_and_never_changes() {
     assert_eq!(sent_votes(&step(&mut election, ElectionEvent::VoteSaved)), [(1, Some(2)), (2, Some(2))]);
     assert_eq!(sent_votes(&step(&mut election, request(3, BootstrapRequestKind::Promise, 4))), [(4, Some(2))]);
     // The vote also binds after a restart.
-    let mut election = BootstrapElection::new(host(9), 3, Some(host(2)), &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(9), 3, Some(host(2)), None, "FILE".to_owned(), Moment::START);
     assert_eq!(sent_votes(&step(&mut election, request(3, BootstrapRequestKind::Promise, 5))), [(5, Some(2))]);
 }
 
 #[test]
 fn a_candidate_founds_the_mesh_with_a_majority_and_its_own_saved_vote() {
-    let mut election = BootstrapElection::new(host(1), 3, None, &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(1), 3, None, None, "FILE".to_owned(), Moment::START);
     assert_eq!(sent_votes(&step(&mut election, request(2, BootstrapRequestKind::Hello, 1))), [(1, None)]);
     let actions = step(&mut election, request(3, BootstrapRequestKind::Hello, 2));
     assert!(
         actions.contains(&ElectionAction::SaveVote(host(1))),
         "all are present, and this one has the lowest id: {actions:?}"
     );
-    let answer = |promised| BootstrapAnswer::Pristine { from: host(2), expect: 3, promised, seen: vec![] };
+    let answer = |promised| BootstrapAnswer::Pristine { from: host(2), expect: 3, promised, seen: vec![], seeds: None };
     let vote_event = |promised| ElectionEvent::Answer { address: address(2), answer: answer(promised) };
     assert_eq!(step(&mut election, vote_event(Some(host(1)))), [], "its own vote is not saved yet");
     assert_eq!(step(&mut election, vote_event(Some(host(3)))), []);
@@ -476,7 +510,8 @@ fn a_candidate_founds_the_mesh_with_a_majority_and_its_own_saved_vote() {
 
 #[test]
 fn a_seed_that_is_this_host_itself_is_asked_once() {
-    let mut election = BootstrapElection::new(host(1), 3, None, &[address(1)], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(1), 3, None, None, "FILE".to_owned(), Moment::START);
+    election.set_seed_addresses(&[vec![address(1)]], Moment::START);
     let mut actions = Vec::new();
     election.step(ElectionEvent::Tick, Moment::START, &mut actions);
     assert!(matches!(actions[..], [ElectionAction::Report(_), ElectionAction::Ask { .. }]), "{actions:?}");
@@ -492,12 +527,13 @@ fn a_seed_that_is_this_host_itself_is_asked_once() {
 
 #[test]
 fn another_expected_number_and_a_used_name_are_refused_and_reported_once() {
-    let mut election = BootstrapElection::new(host(1), 3, None, &[], "FILE".to_owned(), Moment::START);
+    let mut election = BootstrapElection::new(host(1), 3, None, None, "FILE".to_owned(), Moment::START);
     let mut messages = Vec::new();
     for _ in 0..3 {
         for (from, expect) in [(host(2), 5), (BootstrapHost { peer: HexId(4), host: "h1".to_owned() }, 3)] {
             let mut actions = Vec::new();
-            let request = BootstrapRequest { from, expect, what: BootstrapRequestKind::Hello, seen: vec![] };
+            let request =
+                BootstrapRequest { from, expect, what: BootstrapRequestKind::Hello, seen: vec![], seeds: None };
             election.step(
                 ElectionEvent::Request { from: address(2), request, request_id: 1 },
                 Moment::START,
@@ -527,4 +563,30 @@ fn another_expected_number_and_a_used_name_are_refused_and_reported_once() {
         another host at 10.0.0.3 is also named h1: start one of them with another --hostname
         10.0.0.4 uses a different secret: use the same --token-file on all hosts"#]]
     .assert_eq(&messages.join("\n"));
+}
+
+#[test]
+fn other_hosts_count_unless_all_have_the_same_seeds() {
+    for (other_seeds, asks_for_votes) in [(Some(HexId(1)), false), (Some(HexId(2)), true), (None, true)] {
+        let mut election = BootstrapElection::new(host(1), 2, None, Some(HexId(1)), "FILE".to_owned(), Moment::START);
+        election.set_seed_addresses(&[vec![address(1)], vec![address(2)]], Moment::START);
+        let answer = election.status_answer(Moment::START);
+        step(&mut election, ElectionEvent::Answer { address: address(1), answer });
+        let what = BootstrapRequestKind::Hello;
+        let request = BootstrapRequest { from: host(7), expect: 2, what, seen: vec![], seeds: other_seeds };
+        let actions = step(&mut election, ElectionEvent::Request { from: address(7), request, request_id: 1 });
+        assert_eq!(actions.contains(&ElectionAction::SaveVote(host(1))), asks_for_votes, "{other_seeds:?}");
+    }
+}
+
+#[test]
+fn seeds_that_name_one_host_twice_do_not_select_the_bootstrap_hosts() {
+    let mut election = BootstrapElection::new(host(1), 2, None, Some(HexId(1)), "FILE".to_owned(), Moment::START);
+    election.set_seed_addresses(&[vec![address(1)], vec![address(2)]], Moment::START);
+    for seed in [1, 2] {
+        assert!(election.counts_only_seeds(Moment::START));
+        let answer = election.status_answer(Moment::START);
+        step(&mut election, ElectionEvent::Answer { address: address(seed), answer });
+    }
+    assert!(!election.counts_only_seeds(Moment::START));
 }

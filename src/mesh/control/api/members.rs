@@ -13,6 +13,8 @@ use mgmt_consensus::replica::ReplicaStatus;
 use mgmt_store::HostName;
 use mgmt_store::StoreHandle;
 
+use super::weaknesses;
+use crate::members::links::find_broken_links;
 use crate::members::member_health::{DOWN_MS, QUORUM_LOSS_MS, UP_MS};
 use crate::members::own_host::OwnHost;
 use crate::members::release::ReleaseClient;
@@ -52,6 +54,7 @@ struct MemberRow {
     zone: String,
     is_master: bool,
     is_admin: bool,
+    may_lead: bool,
     is_attached: bool,
     is_away: bool,
 }
@@ -114,13 +117,35 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Member
         members = status.members().map(|(_, member)| unregistered_row(&node, member, &masters)).collect();
         members.sort_by(|a, b| a.host.cmp(&b.host));
     }
-    let list = members_output(
+    let mut list = members_output(
         &members,
         leader.as_deref(),
         (&views, votes.as_ref()),
         Some((&node.host, node.store.revision().0)),
     );
+    if let Some(votes) = &votes {
+        add_weaknesses(&mut list, &node.replica, votes, &members).await;
+    }
     MemberList { removed: node.removal(), ..list }
+}
+
+/// Adds broken links and essential zones, and lowers the failure tolerance to what the survivors could reach.
+async fn add_weaknesses(list: &mut MemberList, replica: &StoreReplica, votes: &VoteCount, rows: &[MemberRow]) {
+    let reliable = list.members.iter().filter(|member| votes.hears(&member.host) && !member.disk_full);
+    let reliable = Vec::from_iter(reliable.map(|member| member.host.as_str()));
+    let broken = find_broken_links(replica, reliable.iter().map(|host| (*host).to_owned()).collect()).await;
+    if !broken.is_empty() {
+        let is_survived = |failures: &u64| weaknesses::survives(votes, &reliable, &broken, *failures as usize);
+        list.may_fail = list.may_fail.map(|limit| (1..=limit).take_while(is_survived).last().unwrap_or(0));
+    }
+    let masters = Vec::from_iter(rows.iter().filter(|row| row.is_master).map(|row| row.zone.as_str()));
+    let candidates = rows
+        .iter()
+        .zip(&list.members)
+        .filter(|(row, member)| row.is_master || (row.may_lead && member.state == MemberState::Up && !member.disk_low));
+    let candidates = Vec::from_iter(candidates.map(|(row, _)| row.zone.as_str()));
+    let found = [weaknesses::link_weakness(&broken), weaknesses::zone_weakness(&masters, &candidates)];
+    list.weaknesses = found.into_iter().flatten().collect();
 }
 
 /// The members that answer this host.
@@ -149,6 +174,7 @@ fn unregistered_row(node: &Node, member: &mgmt_consensus::RaftMember, masters: &
         zone: String::new(),
         is_master: masters.contains(&member.peer),
         is_admin: false,
+        may_lead: false,
         is_attached: false,
         is_away: false,
     }
@@ -163,6 +189,7 @@ fn registered_rows(mesh: &Mesh, masters: &BTreeSet<PeerId>) -> Vec<MemberRow> {
             zone: peer.zone.join("/"),
             is_master: masters.contains(&peer.peer),
             is_admin: peer.role == mgmt_store::PeerRole::Admin,
+            may_lead: peer.role >= mgmt_store::PeerRole::Master,
             is_attached: false,
             is_away: keyspace.absence(&host).is_some_and(|absence| absence.is_away),
         };
@@ -217,7 +244,7 @@ fn members_output(
     let members: Vec<_> = members.iter().map(member).collect();
     let is_full = |host: &str| members.iter().any(|member| member.disk_full && member.host == host);
     let may_fail = votes.and_then(|votes| votes.may_fail_besides(is_full)).map(|count| count as u64);
-    MemberList { leader: leader.map(str::to_owned), may_fail, members, removed: None }
+    MemberList { leader: leader.map(str::to_owned), may_fail, members, ..MemberList::default() }
 }
 
 #[cfg(test)]
@@ -237,6 +264,7 @@ mod tests {
             zone: String::new(),
             is_master,
             is_admin: false,
+            may_lead: true,
         }
     }
 

@@ -69,3 +69,22 @@ fn a_new_ca_is_used_only_after_members_have_learned_of_it() {
     let next_s = renewal_due_s(&issue(&new, &key, due_s), &trusted);
     assert!(next_s > due_s + 26 * DAY_S, "one renewal is enough");
 }
+
+#[test]
+fn a_certificate_for_a_wrong_date_does_not_displace_the_right_one() {
+    let now_s = 1_800_000_000;
+    let key = KeyPair::generate().unwrap();
+    let ca = new_ca(now_s - 1000 * DAY_S);
+    let right = issue(&ca, &key, now_s);
+    let wrong = [365, 700].map(|days| issue(&ca, &key, now_s - days * DAY_S));
+    let ca_certificates = vec![ca.certificate().clone()];
+    let directory = tempfile::tempdir().unwrap();
+    let credentials = MemberCredentials { certificate: right.clone(), key, ca_certificates: ca_certificates.clone() };
+    let keyring = Keyring::open(crate::state_dir::MeshStateDir::open(directory.path()).unwrap(), credentials);
+    for certificate in wrong {
+        keyring.replace_certificate(certificate, ca_certificates.clone()).unwrap();
+    }
+    assert!(!keyring.use_spare_certificate(now_s + 200 * DAY_S).unwrap());
+    assert!(keyring.use_spare_certificate(now_s).unwrap());
+    assert_eq!(keyring.credentials().certificate, right);
+}

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use mgmt_base::diagnostic::SourceLocation;
 use mgmt_engine::Id;
 use mgmt_engine::graph::{Edge, Graph, OrderedLists};
+use mgmt_resources::kind::DependencyKey;
 use mgmt_resources::traits::Subject;
 
 use super::modules::ModuleEdges;
@@ -52,7 +53,9 @@ pub(in crate::assemble) fn mark_lists(graph: &mut Graph, vertices: &VertexTable,
         }
         lists.checkpoints.extend(ends);
     }
-    let copiers = vertices.relations.iter().enumerate().filter(|(_, it)| it.copies_from.iter().next().is_some());
+    let is_path = |key: &DependencyKey| matches!(key, DependencyKey::Path(_));
+    let copiers =
+        vertices.relations.iter().enumerate().filter(|(_, it)| it.owns.is_some() && it.wants.iter().any(is_path));
     lists.copiers = copiers.map(|(number, _)| number).collect();
     graph.set_lists(lists);
 }

@@ -163,6 +163,14 @@ impl Keyspace {
         self.get(Key::manifest_of(host).as_str()).map(|entry| (entry.mod_revision, decode_record(entry)))
     }
 
+    /// Whether this host's exports or announcements come from a backup, and it has not published since the restore.
+    #[must_use]
+    pub fn has_restored_exports(&self, host: &HostName) -> bool {
+        let keys = [Key::manifest_of(host), Key::announcements_of(host), Key::republished_by(host)];
+        let written = keys.iter().filter_map(|key| self.get(key)).map(|entry| entry.mod_revision).max();
+        written.is_some_and(|revision| revision < self.first_revision())
+    }
+
     /// The holders and waiters of a lock.
     #[must_use]
     pub fn lock(&self, key: &Key) -> Option<LockRecord> {

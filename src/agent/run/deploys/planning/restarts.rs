@@ -6,7 +6,7 @@ use mgmt_resources::traits::Subject;
 
 use super::forecast::PlannedGraph;
 use crate::deploy::signed::manifest::ServiceRestart;
-use crate::plan::{PlanAnswer, PlannedResult};
+use crate::plan::{PlanAnswer, PlannedResult, UNFINISHED_REFRESH};
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::{HostIndex, IndexedResource};
 
@@ -30,10 +30,9 @@ impl PlannedGraph<'_> {
     /// A rolling restart also restarts a service that a notification would only reload.
     pub(super) fn describe_restart(&self, results: &mut [PlannedResult]) {
         let Some(number) = self.restarted.as_ref().and_then(|id| self.graph.number(id)) else { return };
-        if let PlannedResult::WouldChange { drift, .. } = &mut results[number]
-            && is_planned_reload(drift)
-        {
-            PLANNED_RESTART.clone_into(drift);
+        if let PlannedResult::WouldChange { drift, .. } = &mut results[number] {
+            let refresh = drift.strip_suffix(UNFINISHED_REFRESH).unwrap_or(drift);
+            *drift = if is_planned_reload(refresh) { PLANNED_RESTART } else { refresh }.to_owned();
         }
     }
 

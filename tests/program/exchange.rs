@@ -372,7 +372,9 @@ fn the_demo_runs_and_cleans_up() {
 impl ExampleHosts {
     /// What is published, as the host `at` lists it.
     fn exports(&self, at: &str) -> String {
-        self.recipe(at).run_command(["exports"]).out
+        let list = self.recipe(at).query_json(&["exports"]).unwrap_or_default();
+        let exports = list["exports"].as_array().into_iter().flatten();
+        exports.filter(|export| !export["revision"].is_null()).map(|export| export["name"].to_string()).collect()
     }
 }
 
@@ -440,7 +442,7 @@ fn after_a_restore_a_collector_keeps_newer_exports_until_the_exporter_publishes(
     stage.wait_for_contents(&copy, "newer, exported by b\n");
     ["b", "a"].iter().for_each(|host| _ = stage.peers.get(host).stop_with(Signal::TERM));
 
-    let restored = admin.run_command(["snapshot", "restore", backup, "--yes"]);
+    let restored = admin.run_command(["snapshot", "restore", backup]);
     assert_eq!(restored.code, 0, "{}", restored.err);
     stage.peers.get("a").restart();
     // Once this edit has come back through the store, the host has seen the restored exports too.

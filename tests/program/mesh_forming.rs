@@ -193,7 +193,9 @@ fn hosts_with_the_cloud_init_example_form_one_mesh_until_the_permission_is_revok
     for number in [2, 3] {
         peers.start(host(number));
     }
-    peers.wait_for_members(WAIT_MAX, "five members", |members| members.is_healthy() && members.hosts().len() == 5);
+    peers.wait_for_members(WAIT_MAX, "five members", |members| {
+        members.masters().len() == 3 && members.hosts().len() == 5
+    });
     peers.start(host(6));
     wait_for_log(&mut peers, "h6", "has joined cluster");
     let admin = host(1);
@@ -203,6 +205,7 @@ fn hosts_with_the_cloud_init_example_form_one_mesh_until_the_permission_is_revok
 
     let tokens = admin.query_json(&["token", "list"]).unwrap();
     let token = tokens["tokens"].as_array().unwrap().iter().find(|token| token["role"] == "agent").unwrap();
+    assert!(token["uses"].is_u64(), "other machines cannot use a token without a limit: {token}");
     assert_eq!(admin.run_command(["token", "revoke", token["id"].as_str().unwrap()]).code, 0);
     peers.start(host(7));
     wait_for_log(&mut peers, "h7", "h7 cannot join");

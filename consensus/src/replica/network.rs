@@ -374,7 +374,10 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
                 self.record_progress(term, last, commit);
                 Ok(Ok(last))
             }
-            Ok(WireAnswer::Append(AppendReply::Conflict)) if prev.is_some_and(|prev| prev.index <= must_have) => {
+            // A member that has acknowledged nothing may lack even the entry with index 0.
+            Ok(WireAnswer::Append(AppendReply::Conflict))
+                if must_have > 0 && prev.is_some_and(|prev| prev.index <= must_have) =>
+            {
                 if self.shared.acknowledged().mark_rolled_back(self.target) {
                     let (host, id) = (&self.member.host, self.target);
                     tracing::error!(

@@ -183,7 +183,10 @@ impl BootstrapElection {
             ElectionEvent::WrongSecret { address } => {
                 self.peers.end_request(address);
                 self.report_once(
-                    format!("{} uses a different secret: use the same --token-file on all hosts", address.ip()),
+                    format!(
+                        "{} uses a different secret: use the same --token-file on all hosts, and restart their agents",
+                        address.ip()
+                    ),
                     actions,
                 );
             }

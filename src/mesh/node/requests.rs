@@ -250,7 +250,7 @@ mod tests {
             {"v":2,"response":{"refused":{"why":"this leader does not know the leases yet","kind":"try-again"}}}
             {"v":2,"response":{"query":{"noted":{}}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet`, `changes` at line 1 column 38","kind":"malformed"}}}
-            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query`, `lease-time-left`, `votes` at line 1 column 29","kind":"malformed"}}}
+            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query`, `lease-time-left`, `votes`, `links` at line 1 column 29","kind":"malformed"}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: its version is 3, not 2 at line 1 column 6","kind":"malformed"}}}
             {"no":"member health has not been checked yet"}
             {"no":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `health`, `may-leave`, `transfer`, `look`, `report` at line 1 column 12"}

@@ -11,6 +11,9 @@ use crate::node::{Node, local_token};
 use crate::settings::BOOTSTRAP_HOST_COMMAND_TIMEOUT;
 use crate::state_dir::StateFile;
 
+/// More than any mesh needs. A token without a limit would be accepted only from this machine, like the local token.
+const AGENT_TOKEN_USES: u32 = 1_000_000;
+
 /// Why the founder's first commands failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RegisterBootstrapHostError {
@@ -49,7 +52,7 @@ pub(super) async fn register_bootstrap_host(node: &Node) -> Result<(), RegisterB
     match config.and_then(|config| config.admit_for) {
         Some(duration) if is_new => {
             let expires_ms = unix_ms().saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
-            let record = TokenRecord { expires_ms, ..record(PeerRole::Agent, None) };
+            let record = TokenRecord { expires_ms, ..record(PeerRole::Agent, Some(AGENT_TOKEN_USES)) };
             create_first_token(node, StateFile::AgentToken, record).await?;
         }
         _ => node.setup.mesh_dir.remove(StateFile::AgentToken)?,

@@ -144,7 +144,7 @@ fn later_hosts_get_a_short_soak_unless_one_is_set_and_unchanged_files_get_none()
     anna.run("deploy site --soak 20h --limit 21h").shows(0, &["All hosts run version 2"]);
     anna.run("deploy site").shows(0, &["All hosts run version 3"]);
     anna.run("deploy show").shows(0, &["soak 120 s (15 s on later hosts)"]);
-    assert_eq!(anna.json("deploy rollback 3 --plan")["later_soak_ms"], 15_000);
+    assert_eq!(anna.json("deploy rollback 3 --plan")["soak_ms"], 15_000, "version 3 was verified before");
     assert!(anna.json("deploy rollback 3 --plan --soak 5s")["later_soak_ms"].is_null());
 }
 

@@ -561,7 +561,7 @@ fn another_expected_number_and_a_used_name_are_refused_and_reported_once() {
         h2 was started with --expect 5, this host with 3: use the same number on all hosts
         bootstrapping a mesh: 1 of 3 hosts are present: this host
         another host at 10.0.0.3 is also named h1: start one of them with another --hostname
-        10.0.0.4 uses a different secret: use the same --token-file on all hosts"#]]
+        10.0.0.4 uses a different secret: use the same --token-file on all hosts, and restart their agents"#]]
     .assert_eq(&messages.join("\n"));
 }
 

@@ -423,14 +423,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         self.0.raft.trigger().purge_log(upto).await.map_err(|fatal| self.stopped_error(&fatal.to_string()))
     }
 
-    /// Starts an election, after a pre-vote.
-    ///
-    /// # Errors
-    /// [`ProposeError::Stopped`].
-    pub async fn start_election(&self) -> Result<(), ProposeError> {
-        self.0.raft.trigger().elect(true).await.map_err(|fatal| self.stopped_error(&fatal.to_string()))
-    }
-
     /// Why this replica has stopped because of a fault, if it has.
     #[must_use]
     pub fn fault(&self) -> Option<ReplicaFault> {

@@ -888,14 +888,4 @@ impl Schedule {
             self.raise(ticket, self.vertices[ticket.slot as usize].cause, now);
         }
     }
-
-    /// Whether a vertex with this activity blocks one that has work to do.
-    fn blocks_work(&self, activity: Activity) -> bool {
-        self.slots.iter().filter(|slot| self.vertices[**slot as usize].counted_activity == activity).any(|slot| {
-            self.successors.of(*slot).chain(self.order.later.of(*slot)).any(|successor| {
-                let successor = &self.vertices[successor as usize];
-                successor.phase == Phase::Idle && successor.wants_work()
-            })
-        })
-    }
 }

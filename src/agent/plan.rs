@@ -30,12 +30,10 @@ use certain::{dependencies, predict_all};
 use files::PlannedFile;
 use predict::predict;
 
+pub(crate) use certain::UNFINISHED_REFRESH;
 pub use earlier::{EarlierRuns, agent_fingerprint, takes_agents_answer};
 pub use predict::{PlanAnswer, PlannedResult};
 pub use provisional::{Condition, Provisional};
-
-/// Follows the description of a refresh that nothing in the plan causes.
-pub(crate) const UNFINISHED_REFRESH: &str = "; an earlier run did not finish this refresh";
 
 /// What a plan has to know besides the graph and the host.
 #[derive(Debug, Default)]

@@ -132,7 +132,7 @@ impl Mesh {
                     (None, Some(delay)) => tokio::time::sleep(delay).await,
                     (None, None) => std::future::pending().await,
                 }
-                self.run_node(decision.take(), &mut backoff).await
+                Box::pin(self.run_node(decision.take(), &mut backoff)).await
             };
             let (attempt, token) = tokio::select! {
                 biased;

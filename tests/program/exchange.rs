@@ -442,6 +442,14 @@ fn after_a_restore_a_collector_keeps_newer_exports_until_the_exporter_publishes(
     stage.wait_for_contents(&copy, "newer, exported by b\n");
     ["b", "a"].iter().for_each(|host| _ = stage.peers.get(host).stop_with(Signal::TERM));
 
+    // The master loses its membership and its store, but keeps the exports that it has collected.
+    for name in ["journal", "snapshots", "mesh"] {
+        fs::remove_dir_all(admin.state_dir().join(name)).unwrap();
+    }
+    fs::remove_file(admin.state_dir().join("peer.toml")).unwrap();
+    fs::remove_dir_all(stage.recipe("b").state_dir()).unwrap();
+    let created = admin.run_command(["cluster", "init"]);
+    assert_eq!(created.code, 0, "{}", created.err);
     let restored = admin.run_command(["snapshot", "restore", backup]);
     assert_eq!(restored.code, 0, "{}", restored.err);
     stage.peers.get("a").restart();

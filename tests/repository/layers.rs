@@ -113,6 +113,7 @@ const DOORS: &[(&str, &[&str])] = &[
             "src/site/jinja/filters",
             "src/agent/kinds/once",
             "src/mesh/admin/backup",
+            "src/mesh/bootstrap",
         ],
     ),
     ("ssh_key", &["src/agent/deploy/signed/text"]),

@@ -6,6 +6,7 @@
 mod heartbeats;
 mod quorum_loss;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -132,12 +133,16 @@ pub(super) async fn run_startup_election<G: Platform, M: StateMachine>(replica: 
             VoterPoll::Rank(rank) => {
                 let now = <Runtime<G> as AsyncRuntime>::Instant::now();
                 let since = *leaderless.get_or_insert(now);
-                if now - since >= replica.0.settings.election_min * rank {
-                    if replica.start_election().await.is_err() {
+                let settings = &replica.0.settings;
+                // A restarted voter honors its former leader's lease, except against a vote request of that leader.
+                let was_leader = replica.former_leader() == replica.id();
+                let has_waited = was_leader || replica.now_ms() >= ms(settings.election_max);
+                if has_waited && now - since >= settings.election_min * rank {
+                    if replica.0.raft.trigger().elect(!was_leader).await.is_err() {
                         return;
                     }
                     // One round of questions and one of votes; the next voter in order waits as long.
-                    Runtime::<G>::sleep(replica.0.settings.election_min).await;
+                    Runtime::<G>::sleep(settings.election_min).await;
                     continue;
                 }
             }
@@ -149,11 +154,16 @@ pub(super) async fn run_startup_election<G: Platform, M: StateMachine>(replica: 
 /// A quick election after a restart of the whole group. Without it there is no leader until an election timeout ends.
 ///
 /// A replica that starts asks the other voters for the leader. Once a quorum answers that it knows none, the voter with
-/// the longest log starts an election at once. The others follow only if that fails.
+/// the longest log starts an election, at once if it was the leader. The others follow only if that fails.
 ///
 /// This is only a shortcut. Votes follow the usual rules, and openraft's timers would do the same about a second later.
 /// A live leader is not disturbed, because its followers know it and say so.
 impl<G: Platform, M: StateMachine> Replica<G, M> {
+    /// The member that this replica last followed or voted for.
+    fn former_leader(&self) -> RaftId {
+        self.0.raft.server_metrics().borrow_watched().vote.leader_id.node_id
+    }
+
     /// Asks the other voters whether they know a leader.
     async fn poll_voters(&self) -> VoterPoll {
         let (configs, others) = {
@@ -186,7 +196,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if !quorum {
             return VoterPoll::Wait;
         }
-        let before = |(id, last): (&RaftId, &Option<LogId>)| *last > own || (*last == own && *id < self.id());
+        let former_leader = self.former_leader();
+        let order = |id: RaftId, last: Option<LogId>| (Reverse(last), id != former_leader, id);
+        let before = |(id, last): (&RaftId, &Option<LogId>)| order(*id, *last) < order(self.id(), own);
         VoterPoll::Rank(u32::try_from(without.iter().filter(|entry| before(*entry)).count()).unwrap_or(u32::MAX))
     }
 }

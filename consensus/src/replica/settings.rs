@@ -77,7 +77,7 @@ impl RaftSettings {
             // It would silence a leader whose quorum is 200 ms away. `pacing` allows for the round trip.
             quorum_loss_probe_interval: None,
             enable_pre_vote: Some(true),
-            // A leader that resumed after a restart without an election would not notice that its log was rolled back.
+            // A restarted leader would campaign without a pre-vote, and disturb its successor. `pacing` asks the voters first.
             enable_leader_restore: Some(false),
             allow_log_reversion: None,
             // Its rules count only entries. `compaction` has ours.

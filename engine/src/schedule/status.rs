@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::collections::{HashMap, HashSet};
 
+use super::convergence::Activity;
 use super::vertex::{ActionKind, CheckSummary};
 use crate::id::Id;
 use crate::id::Kind;
@@ -66,6 +67,16 @@ impl Schedule {
         let mut others = vertices.filter(|vertex| !waiting.contains(&vertex.id));
         others.clone().any(|vertex| vertex.follows_update && !vertex.has_failed())
             && others.any(ScheduledVertex::will_finish)
+    }
+
+    /// Whether a vertex with this activity blocks one that has work to do.
+    pub(super) fn blocks_work(&self, activity: Activity) -> bool {
+        self.slots.iter().filter(|slot| self.vertices[**slot as usize].counted_activity == activity).any(|slot| {
+            self.successors.of(*slot).chain(self.order.later.of(*slot)).any(|successor| {
+                let successor = &self.vertices[successor as usize];
+                successor.phase == Phase::Idle && successor.wants_work()
+            })
+        })
     }
 
     fn is_behind(&self, id: &Id, selects: impl Fn(&ScheduledVertex) -> bool) -> bool {

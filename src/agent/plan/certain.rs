@@ -14,6 +14,9 @@ use super::order;
 use super::packages::PlannedPackages;
 use super::predict::{PlanAnswer, PlannedResult, predict};
 
+/// Follows the description of a refresh that nothing in the plan causes.
+pub(crate) const UNFINISHED_REFRESH: &str = "; an earlier run did not finish this refresh";
+
 /// Number of predicted path changes that are tracked separately. Beyond it, any change is considered possible.
 const TRACKED_PATHS_MAX: usize = 1000;
 
@@ -71,7 +74,7 @@ pub(super) async fn predict_all(
                 }
                 prediction.result = earlier.correct_for_failed_repair(vertex, prediction.result);
                 if let (PlannedResult::WouldChange { drift, .. }, true) = (&mut prediction.result, is_owed) {
-                    drift.push_str(super::UNFINISHED_REFRESH);
+                    drift.push_str(UNFINISHED_REFRESH);
                 }
                 if !is_passed && !is_owed {
                     packages.qualify_refresh(graph, number, &incoming[number], &results, &mut prediction);

@@ -23,6 +23,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 9] = [
             (&["content_hash"], ImportAbove),
             (&["obeyed_site"], ImportAbove),
             (&["exchange", "kinds", "progress", "service"], ImportAbove),
+            (&["drain"], ImportAbove),
             (&["prune"], ImportAbove),
             (&["plan", "restored_access", "run_result", "settings", "upgrade"], ImportAbove),
             (&["action"], ImportAbove),

@@ -441,7 +441,7 @@ impl Drift for FileDrift {
     }
 
     fn written_files(&self) -> Vec<WrittenFile> {
-        member_diffs::written_members(self)
+        self.written_members()
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {

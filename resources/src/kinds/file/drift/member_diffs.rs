@@ -38,43 +38,45 @@ impl Member {
     }
 }
 
-fn open_root(drift: &FileDrift) -> Option<OwnedFd> {
-    ParentDir::open(&drift.desired).ok()?.entry(&drift.desired).ok()?.open_directory().ok()
-}
-
-pub(super) fn written_members(drift: &FileDrift) -> Vec<WrittenFile> {
-    let DesiredType::Directory(Some(source)) = &drift.desired.entry_type else { return Vec::new() };
-    let source = openat(CWD, source.as_path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok();
-    let root = open_root(drift);
-    let is_root_private = drift.final_bits() & 0o001 == 0;
-    let mut private_directories = HashSet::new();
-    let mut room = TREE_BYTES_MAX;
-    let mut files = Vec::new();
-    for step in &drift.steps {
-        let (mode, is_new) = match &step.action {
-            TreeAction::Copy { mode, replaces } => (*mode, replaces.is_none() || step.remove_first),
-            TreeAction::Directory(mode) | TreeAction::SetAttributes(mode) => {
-                private_directories.extend((mode & 0o001 == 0).then_some(step.path.as_path()));
-                continue;
-            }
-            TreeAction::Link(_) | TreeAction::Remove => continue,
-        };
-        let read_change = || {
-            let after = Member::read(source.as_ref()?, &step.path)?;
-            let before = if is_new { None } else { Some(Member::read(root.as_ref()?, &step.path)?) };
-            let is_public = mode & 0o004 != 0 && after.is_public && before.as_ref().is_none_or(|it| it.is_public);
-            Some(ContentChange { before: before.map(|it| it.bytes), after: Some(after.bytes), hidden: !is_public })
-        };
-        let change = if room > 0 { read_change() } else { None };
-        let size = change.iter().flat_map(|it| it.before.iter().chain(&it.after)).map(Vec::len).sum();
-        room = room.saturating_sub(size);
-        files.push(WrittenFile {
-            path: drift.desired.path.join(&step.path),
-            change,
-            created_as: is_new.then(|| drift.describe_new(mode)),
-            is_in_private_directory: is_root_private
-                || step.path.ancestors().any(|it| private_directories.contains(it)),
-        });
+impl FileDrift {
+    fn open_root(&self) -> Option<OwnedFd> {
+        ParentDir::open(&self.desired).ok()?.entry(&self.desired).ok()?.open_directory().ok()
     }
-    files
+
+    pub(super) fn written_members(&self) -> Vec<WrittenFile> {
+        let DesiredType::Directory(Some(source)) = &self.desired.entry_type else { return Vec::new() };
+        let source = openat(CWD, source.as_path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok();
+        let root = self.open_root();
+        let is_root_private = self.final_bits() & 0o001 == 0;
+        let mut private_directories = HashSet::new();
+        let mut room = TREE_BYTES_MAX;
+        let mut files = Vec::new();
+        for step in &self.steps {
+            let (mode, is_new) = match &step.action {
+                TreeAction::Copy { mode, replaces } => (*mode, replaces.is_none() || step.remove_first),
+                TreeAction::Directory(mode) | TreeAction::SetAttributes(mode) => {
+                    private_directories.extend((mode & 0o001 == 0).then_some(step.path.as_path()));
+                    continue;
+                }
+                TreeAction::Link(_) | TreeAction::Remove => continue,
+            };
+            let read_change = || {
+                let after = Member::read(source.as_ref()?, &step.path)?;
+                let before = if is_new { None } else { Some(Member::read(root.as_ref()?, &step.path)?) };
+                let is_public = mode & 0o004 != 0 && after.is_public && before.as_ref().is_none_or(|it| it.is_public);
+                Some(ContentChange { before: before.map(|it| it.bytes), after: Some(after.bytes), hidden: !is_public })
+            };
+            let change = if room > 0 { read_change() } else { None };
+            let size = change.iter().flat_map(|it| it.before.iter().chain(&it.after)).map(Vec::len).sum();
+            room = room.saturating_sub(size);
+            files.push(WrittenFile {
+                path: self.desired.path.join(&step.path),
+                change,
+                created_as: is_new.then(|| self.describe_new(mode)),
+                is_in_private_directory: is_root_private
+                    || step.path.ancestors().any(|it| private_directories.contains(it)),
+            });
+        }
+        files
+    }
 }

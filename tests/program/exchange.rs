@@ -443,7 +443,7 @@ fn after_a_restore_a_collector_keeps_newer_exports_until_the_exporter_publishes(
     ["b", "a"].iter().for_each(|host| _ = stage.peers.get(host).stop_with(Signal::TERM));
 
     // The master loses its membership and its store, but keeps the exports that it has collected.
-    for name in ["journal", "snapshots", "mesh"] {
+    for name in ["journal", "mesh"] {
         fs::remove_dir_all(admin.state_dir().join(name)).unwrap();
     }
     fs::remove_file(admin.state_dir().join("peer.toml")).unwrap();

@@ -82,11 +82,13 @@ impl SystemdHost {
         host
     }
 
-    /// Checks the summary of a plan for the graph of the service.
+    /// Checks that a plan for the graph of the service has only resources that are OK.
     #[track_caller]
-    fn expect_plan(&self, summary: &str) {
+    fn expect_empty_plan(&self) {
         let plan = self.sh("mgmt plan");
-        assert!(plan.contains(&format!("plan: {summary}")), "{plan}");
+        let summary = plan.lines().find_map(|line| line.strip_prefix("plan: "));
+        let first_count = summary.and_then(|summary| summary.split_once(' '));
+        assert!(first_count.is_some_and(|(_, rest)| rest.starts_with("ok")), "{plan}");
     }
 
     /// Waits until the output of a command is exactly this line.
@@ -122,8 +124,7 @@ fn check_every_kind(root: &[&str]) {
         assert_eq!(host.shell(command).trim(), wanted, "{command}");
     }
     host.wait_for("journalctl -o cat", "\nthe server is ready\n");
-    // A `msg` is sent once by each process, and a plan cannot see `kv`.
-    host.expect_plan("1 would change, 1 unknown, 25 ok");
+    host.expect_empty_plan();
 
     let key = ("mgmt kv get version", "7", &["mgmt kv put version 8"][..]);
     for (command, wanted, damages) in PARTS.into_iter().chain([key]) {
@@ -133,7 +134,7 @@ fn check_every_kind(root: &[&str]) {
             host.wait_until_right();
         }
     }
-    host.expect_plan("1 would change, 1 unknown, 25 ok");
+    host.expect_empty_plan();
 }
 
 /// Newer versions of systemd report that every unit needs a reload as soon as any one is enabled.

@@ -28,8 +28,11 @@ pub(crate) fn entries(
             return violated("the log can be read", format!("the outcome at {index}"));
         };
         // Hosts export in sessions of their own, which are checked elsewhere.
-        let is_export =
-            matches!(command.request.body, CommandBody::ExportStage { .. } | CommandBody::ExportPublish { .. });
+        let is_export = match &command.request.body {
+            CommandBody::ExportStage { .. } | CommandBody::ExportPublish { .. } => true,
+            CommandBody::Put { key, .. } => key.as_str().starts_with("m/mgmt-republished/"),
+            _ => false,
+        };
         let id = command.request.idempotency_key.map(|ticket| (ticket.session, ticket.sequence));
         let id = id.filter(|(session, _)| !is_export || client_sessions.contains(session));
         Ok(SimLogEntry { index: *index, id, call: call(&command.request.body), reply })

@@ -54,7 +54,7 @@ fn host_with_roles(suite: &str, name: &str, preparation: &str) -> SystemdHost {
 }
 
 /// Checks the roles that all hosts have, and that a new start of the agent changes nothing.
-fn check_common_roles(host: &SystemdHost, name: &str, kv_count: usize) {
+fn check_common_roles(host: &SystemdHost, name: &str) {
     host.wait_for("chronyc tracking", "Leap status");
     host.wait_for("curl -s 127.0.0.1:9100/metrics | grep ^node_exporter_build", "node_exporter_build_info");
     assert_eq!(host.sh("ss -Htln sport = 22"), "", "the former port of sshd");
@@ -62,8 +62,7 @@ fn check_common_roles(host: &SystemdHost, name: &str, kv_count: usize) {
     let login = host.shell(&format!("ssh -o BatchMode=yes -o HostKeyAlias={name} -p {SSH_PORT} nobody@192.0.2.1"));
     assert!(login.contains("Permission denied (publickey)"), "{login}");
 
-    // A plan cannot see `kv`.
-    host.expect_plan(&format!("{kv_count} unknown, "));
+    host.expect_empty_plan();
     host.sh("systemctl restart mgmt");
     host.wait_until_right();
     let status = host.sh("mgmt status --local");
@@ -78,7 +77,7 @@ fn check_web_server(suite: &str) {
     let host = host_with_roles(suite, "web1", socket);
     // Through haproxy, which has learnt of nginx from the store.
     host.wait_for("curl -si -H 'Host: www.shop.example.com' 127.0.0.1/a", "http://shop.example.com/a");
-    check_common_roles(&host, "web1", 2);
+    check_common_roles(&host, "web1");
 }
 
 fn check_database_server(suite: &str) {
@@ -87,7 +86,7 @@ fn check_database_server(suite: &str) {
     assert_eq!(host.sh(query), "CREATE EXTENSION\n");
     host.wait_for("fail2ban-client status sshd", "Currently banned");
     assert_eq!(host.sh("runuser -u deploy -- sudo -n id -un"), "root\n");
-    check_common_roles(&host, "db1", 1);
+    check_common_roles(&host, "db1");
 }
 
 #[test]

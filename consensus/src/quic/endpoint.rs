@@ -256,7 +256,9 @@ async fn complete_handshake(shared: Arc<EndpointInner>, incoming: quinn::Incomin
         }
         Err(_elapsed) => return shared.throttled_log.report(ThrottledKind::Handshake, from, &"timed out"),
     };
-    let protocol = hello.and_then(|hello| hello.protocol).unwrap_or_default();
+    // The early handshake data may lack the protocol.
+    let negotiated = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    let protocol = negotiated.and_then(|data| data.protocol).unwrap_or_default();
     let preauth =
         [PreauthProtocol::Join, PreauthProtocol::Bootstrap].into_iter().find(|preauth| preauth.alpn() == protocol);
     if let Some(preauth) = preauth {

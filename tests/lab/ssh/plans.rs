@@ -42,7 +42,7 @@ fn all_plans_agree_on_diffs_pending_restarts_and_removals() {
         echo wrong >/etc/notifier; echo 'port 81' >/etc/public; echo two >>/etc/private");
     hosts["a"].wait_for("cat /etc/notifier", "right");
     let of_site = ["mgmt plan /srv/site --ssh a", "mgmt deploy /srv/site --plan"];
-    let pending = ["~ svc[ssh]: would be reloaded or restarted", "+port 80 on web", "would delete 1 line)"];
+    let pending = ["~ svc[ssh]: would be reloaded", "+port 80 on web", "would delete 1 line)"];
     assert_same_plans(&hosts, &[&of_site[..], &["mgmt on a -- plan", "ssh a mgmt plan"]].concat(), &pending);
 
     let edited = SITE.replace("/etc/built", "/etc/rebuilt");

@@ -45,7 +45,7 @@ fn founding_secrets_admit_no_further_machine_and_an_outage_is_reported() {
             field.remote(host).with_args(&["--seeds", &seeds, "--expect", "3", "--token", "a secret of the founders"]);
         field.peers.start(recipe);
     }
-    wait_for_log(&mut field, "p4", "has no uses left");
+    wait_for_log(&mut field, "p4", "this host is not one of the seeds");
     let members = field.remote(1).query_json(&["members"]).unwrap();
     assert_eq!(
         members["members"].as_array().unwrap().iter().map(|member| &member["admin"]).collect::<Vec<_>>(),

@@ -28,6 +28,6 @@ is "$(xargs </tmp/calls)" policy
 rm /tmp/calls
 apt-mark manual dpkg apt >/tmp/out
 graph pkg: '- {names: [webd, dpkg, apt], state: newest}' "$unknown" '- {names: [virtual-one, virtual-two, free, manual]}'
-plan '2 would change, 32 would fail, 3 ok'
+plan '2 would change, 32 unknown, 3 ok'
 is "$(grep -c 'provide it: library$' /tmp/out)" 2
 is "$(xargs </tmp/calls)" 'policy showpkg --simulate'

@@ -106,8 +106,10 @@ impl PlannedFile {
 
     /// Describes the change of a file with secrets by the values that the new version is made from.
     pub(super) fn explain_by(&mut self, used: &UsedValues) {
-        let change = self.change.as_ref().filter(|_| self.hidden == Some(HiddenBecause::Sensitive));
-        let Some(ContentChange { before, after: Some(after), .. }) = change else { return };
+        if self.hidden != Some(HiddenBecause::Sensitive) {
+            return;
+        }
+        let Some(ContentChange { before, after: Some(after), .. }) = &self.change else { return };
         let (Ok(old), Ok(new)) = (str::from_utf8(before.as_deref().unwrap_or_default()), str::from_utf8(after)) else {
             return;
         };
@@ -127,8 +129,10 @@ impl PlannedFile {
 
     /// The change without secrets. `None` for a sensitive resource.
     pub fn public_change(&self) -> Option<ContentChange> {
-        let change = self.change.clone().filter(|_| self.hidden != Some(HiddenBecause::Sensitive));
-        change.map(without_secrets)
+        if self.hidden == Some(HiddenBecause::Sensitive) {
+            return None;
+        }
+        self.change.clone().map(without_secrets)
     }
 
     pub fn summary(&self) -> Option<&str> {
@@ -161,7 +165,10 @@ impl PlannedFile {
     /// A member's text starts with its path, which no line of a diff does.
     fn text(&self, disclosure: Disclosure) -> Option<String> {
         let contents = self.contents(disclosure).filter(|text| !text.is_empty());
-        let Some(path) = self.member.as_ref().filter(|_| disclosure != Disclosure::Nothing) else { return contents };
+        if disclosure == Disclosure::Nothing {
+            return contents;
+        }
+        let Some(path) = &self.member else { return contents };
         let mut remarks = self.remarks();
         remarks.extend(self.change.is_none().then(|| "no diff: too large or unreadable".to_owned()));
         let remarks = if remarks.is_empty() { String::new() } else { format!(" ({})", remarks.join("; ")) };

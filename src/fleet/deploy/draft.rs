@@ -63,10 +63,13 @@ impl VersionDraft {
     }
 
     pub(super) fn with_options(mut self, args: &VerificationArgs) -> Result<Self, Failure> {
-        let (policy, millis) = (&mut self.policy, |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        (policy.soak_ms, policy.limit_ms) =
-            (args.soak.map_or(policy.soak_ms, millis), args.limit.map_or(policy.limit_ms, millis));
-        policy.later_soak_ms = policy.later_soak_ms.filter(|_| args.soak.is_none());
+        let policy = &mut self.policy;
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        if let Some(soak) = args.soak {
+            policy.soak_ms = millis(soak);
+            policy.later_soak_ms = None;
+        }
+        policy.limit_ms = args.limit.map_or(policy.limit_ms, millis);
         policy.failures = args.failures.unwrap_or(policy.failures);
         if !args.reach.is_empty() {
             policy.reach.clone_from(&args.reach);

@@ -1,5 +1,7 @@
 //! Rules that keep one member from harming the group. Each scenario also runs with a deliberate defect, and must fail then.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_consensus::snapshots::SnapshotStore;
 use mgmt_consensus::transport::{Lane, ReplyHandle as _, Transport as _};
@@ -98,12 +100,15 @@ fn a_learner_that_stores_nothing_does_not_stop_the_purge() {
         let me = envelope(world.replica(3).identity());
         world.crash(3).await;
         let transport = world.network.join(world.hosts[3].peer);
+        let got_entries = Arc::new(AtomicBool::new(false));
+        let learner_got_entries = Arc::clone(&got_entries);
         drop(SimRuntime::spawn(async move {
             while let Some(incoming) = transport.accept().await {
                 let Ok((from, WireRequest::Append(append))) = wire::decode_request(&incoming.message) else { continue };
                 let reply = if append.entries.is_empty() {
                     AppendReply::AllStored
                 } else {
+                    learner_got_entries.store(true, Ordering::Relaxed);
                     AppendReply::StoredUntil(append.prev)
                 };
                 SimRuntime::sleep(Duration::from_millis(10)).await;
@@ -112,6 +117,9 @@ fn a_learner_that_stores_nothing_does_not_stop_the_purge() {
                     .send(wire::encode_answer(&Envelope { to: from.from, ..me }, &WireAnswer::Append(reply)).unwrap());
             }
         }));
+        // A leader that is still reconnecting after the crash has nothing in flight, and purges in any case.
+        fill(&world, 0, 1).await;
+        assert!(comes_true(30, || got_entries.load(Ordering::Relaxed)).await);
         fill(&world, 0, 400).await;
         comes_true(5, || world.replica(0).status().purged > Some(200)).await
     });

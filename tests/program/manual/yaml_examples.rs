@@ -82,8 +82,8 @@ impl<'p> ExampleSite<'p> {
         let keys = format!("ssh_host_keys: {{ed25519: {}}}", site.read("host.pub").trim());
         let mut fleet = "files: {/srv/sites.txt: shop blog}\nhosts:\n".to_owned();
         for (role, number) in ROLES.iter().zip(1..) {
-            fleet +=
-                &format!("  {role}1: {{address: 192.0.2.{number}, labels: {{role: {role}, env: prod}}, {keys}}}\n");
+            let labels = format!("labels: {{role: {role}, env: prod, stage: production}}");
+            fleet += &format!("  {role}1: {{address: 192.0.2.{number}, {labels}, {keys}}}\n");
         }
         site.write("fleet.yaml", fleet);
         Self { site, blocks }
@@ -135,16 +135,24 @@ impl<'p> ExampleSite<'p> {
 
     /// Writes a graph file with its templates and sources. A part of a graph gets an empty list of resources.
     fn write_graph(&self, directory: &str, block: &CodeBlock<'_>, yaml: &Value) {
-        for source in block.values_of("source").filter(|source| source.ends_with('/') && !source.starts_with('/')) {
-            self.site.directory(&format!("{directory}/{source}"));
+        for source in block.values_of("source").filter(|source| !source.starts_with('/')) {
+            if source.ends_with('/') {
+                self.site.directory(&format!("{directory}/{source}"));
+            } else if let Some(shown) = self.shown_file(source) {
+                self.site.write(&format!("{directory}/{source}"), shown);
+            }
         }
         let is_complete = ["resources", "types", "sections"].iter().any(|key| yaml.get(key).is_some());
         let rest = if is_complete { "" } else { "resources: {}\n" };
         self.site.write(&format!("{directory}/graph.yaml"), format!("{}{rest}", block.text));
         for template in block.values_of("template") {
-            let shown = self.blocks.iter().find(|other| Path::new(other.label()).ends_with(template));
-            self.site.write(&format!("{directory}/{template}"), shown.map_or("a stand-in\n", |shown| &shown.text));
+            self.site.write(&format!("{directory}/{template}"), self.shown_file(template).unwrap_or("a stand-in\n"));
         }
+    }
+
+    /// The text of the block whose label ends with this path.
+    fn shown_file(&self, path: &str) -> Option<&str> {
+        self.blocks.iter().find(|block| Path::new(block.label()).ends_with(path)).map(|block| &*block.text)
     }
 }
 

@@ -35,7 +35,7 @@ use crate::tools::traits::Profile;
 
 /// Each host keeps its disk in memory.
 const HOSTS_AT_ONCE: usize = 6;
-/// `docs/concepts/removing-resources.md` promises it. So it does for `svc`,
+/// `docs/reference/pruning.md` promises it. So it does for `svc`,
 /// whose unit file leaves with it in `tests/lab/pruning.rs`.
 const PRUNED_KINDS: &str = "file download line ini cron user sysctl pkg_source diversion kernel_module swap_file";
 

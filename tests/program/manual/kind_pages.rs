@@ -75,14 +75,14 @@ resources:
 ";
 
 const KEY_NOTES: &str = "\
-See [Choosing hosts](../concepts/choosing-hosts.md) for `hosts` patterns. The
+See [Choosing hosts](../reference/choosing-hosts.md) for `hosts` patterns. The
 [legacy format](../reference/legacy-format.md) does not support `for` or `when`. Resources of most built-in kinds can be
 [exported to other hosts](../reference/exchange.md), like Puppet's exported resources.
 ";
 
 const SEE_ALSO: &str = "\
-See also: [common keys](every-resource.md), [troubleshooting](../concepts/troubleshooting.md),
-[undo and rollback](../concepts/undo.md), [all kinds](README.md).
+See also: [common keys](every-resource.md), [troubleshooting](../reference/reasons.md),
+[undo and rollback](../reference/undo.md), [all kinds](README.md).
 ";
 
 fn is_in_library(info: &KindInfo) -> bool {

@@ -6,27 +6,27 @@ use mgmt_engine::reason::Reason;
 /// What it means, and what ends it.
 const fn words(reason: Reason) -> (&'static str, &'static str) {
     match reason {
-        Reason::UnknownKey => ("an [unknown key](../reference/legacy-format.md#unknown-keys)", "you correct the graph"),
+        Reason::UnknownKey => ("an [unknown key](legacy-format.md#unknown-keys)", "you correct the graph"),
         Reason::UpgradeHold => {
             ("an [mgmt upgrade](../upgrades.md#resources-that-are-held) would change it", "`mgmt confirm`, or an edit")
         }
         Reason::Value => (
-            "a [value](../reference/authoring.md#waiting-for-unavailable-values) from another host is missing",
+            "a [value](authoring.md#waiting-for-unavailable-values) from another host is missing",
             "the value arrives",
         ),
-        Reason::Secret => ("the host cannot decrypt a [secret](../reference/secrets.md)", "`mgmt secret rekey`"),
+        Reason::Secret => ("the host cannot decrypt a [secret](secrets.md)", "`mgmt secret rekey`"),
         Reason::HostFile => ("a file read by `file(PATH)` is missing", "the file exists"),
         Reason::Window => ("[`meta.window`](../kinds/every-resource.md)", "the window opens"),
         Reason::Period => ("[`meta.period`](../kinds/every-resource.md)", "the period ends, or a refresh arrives"),
         Reason::Mount => ("its [disk](#a-disk-is-not-mounted) is not mounted", "it is mounted"),
         Reason::AgentRestart => {
-            ("the agent is [about to restart](../reference/service.md#upgrade-and-stop)", "the restart")
+            ("the agent is [about to restart](service.md#upgrade-and-stop)", "the restart")
         }
         Reason::Semaphore => ("a semaphore in `meta.sema`", "it is free"),
         Reason::ClusterSemaphore => ("a mesh-wide semaphore", "it is free"),
         Reason::NotReady => (
             "a [`wait`](../kinds/wait.md), something that is starting, or a [`source` that changed with the \
-             graph](../reference/apply-to-agent.md#copy-a-site-by-hand)",
+             graph](apply-to-agent.md#copy-a-site-by-hand)",
             "it is ready",
         ),
         Reason::ReportedOnlyError => ("drift that mgmt must not repair", "a check passes"),
@@ -42,9 +42,9 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
         Reason::Unreadable => {
             ("[unreadable settings or pauses](#drift-is-reported-but-not-repaired)", "you correct the file")
         }
-        Reason::Pause => ("a [pause](../reference/pauses.md)", "`mgmt resume`, or expiry"),
+        Reason::Pause => ("a [pause](pauses.md)", "`mgmt resume`, or expiry"),
         Reason::OwnPackages => (
-            "[packages that the graph installs](../reference/graphs.md#packages-that-are-not-installed-yet)",
+            "[packages that the graph installs](graphs.md#packages-that-are-not-installed-yet)",
             "they are installed",
         ),
         Reason::PackageTool => ("a [package manager](#package-upgrades-and-shutdown) is running", "it finishes"),
@@ -52,7 +52,7 @@ const fn words(reason: Reason) -> (&'static str, &'static str) {
         Reason::Shutdown => ("a [shutdown](#package-upgrades-and-shutdown)", "the next boot, or it is cancelled"),
         Reason::OpenWriter => ("another program is writing the file", "the file is closed, or idle for 30 s"),
         Reason::Removals => {
-            ("the [limit on removals](removing-resources.md#limit-on-removals)", "`mgmt confirm RESOURCE`")
+            ("the [limit on removals](pruning.md#limit-on-removals)", "`mgmt confirm RESOURCE`")
         }
         Reason::RunsLast => ("it is `pkg[mgmt]`", "other resources are idle"),
         Reason::Contested => ("it is [contested](#a-resource-keeps-changing)", "the backoff ends"),

@@ -45,6 +45,7 @@ tests_of() {
     speed | benches) echo benches && marked_tests "$1" ;;
     busy-root | odd-user) echo tests/program .ci/awkward-machine ;;
     aarch64) echo .ci/aarch64-rustc .ci/mixed-mesh ;;
+    container) echo .ci/container tests/lab/scripts/make-root ;;
     simulation) echo tests/simulation ;;
     fuzz) echo tests/fuzz .ci/fuzz ;;
     install | crates | rustdoc) ;;
@@ -59,6 +60,7 @@ areas_of() {
     earlier-releases | life-?) echo mesh fleet pruning ;;
     debian | selinux | roles | other-setups | other-profiles) echo kinds ;;
     ansible) echo ansible ;;
+    container) echo cli kinds site ;;
     simulation) echo mesh etcd agent site ;;
     crates | benches) echo mesh agent kinds ;;
     fuzz) echo mesh etcd exchange fleet kinds site ;;
@@ -84,6 +86,7 @@ inputs_of() {
   code_id ".ci/steps.sh tests/kit $(tests_of "$1")"
   [[ $1 != manual ]] || files_id README.md docs examples
   [[ $1 != profiles ]] || files_id README.md
+  [[ $1 != container ]] || files_id docs/how-to/test-in-a-container.md
   if is_in_gate "$1"; then
     binary_id
   else

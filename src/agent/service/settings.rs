@@ -33,7 +33,7 @@ const ETCD_USERS: &str = "etcd.users";
 const YIELD_TO: &str = "yield_to";
 const SETTINGS_PROBLEMS_MAX: usize = 20;
 
-/// All settings. `docs/reference/service.md` describes them.
+/// All settings. `docs/reference/settings.md` describes them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AgentSettings {
     /// The graph file, or a directory of them.

@@ -1,5 +1,5 @@
 //! The costs of a fleet at several sizes, and a linear model of them. This is the source of the estimates in
-//! docs/benchmarks.md. It checks nothing, so it runs only with `MGMT_HOSTS`.
+//! docs/internals/measurements.md. It checks nothing, so it runs only with `MGMT_HOSTS`.
 
 use std::fs;
 use std::time::{Duration, Instant};

@@ -81,7 +81,7 @@ See [Choosing hosts](../reference/choosing-hosts.md) for `hosts` patterns. The
 ";
 
 const SEE_ALSO: &str = "\
-See also: [common keys](every-resource.md), [troubleshooting](../reference/reasons.md),
+See also: [common keys](every-resource.md), [troubleshooting](../guide/troubleshooting.md),
 [undo and rollback](../reference/undo.md), [all kinds](README.md).
 ";
 

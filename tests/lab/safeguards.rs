@@ -44,7 +44,7 @@ fn a_pause_outlives_a_kill_a_reboot_and_new_names_and_keeps_one_refresh() {
     host.sh("systemctl kill -s KILL mgmt; sed -i s/old/new/ /etc/mgmt/graph.d/a.yaml; echo renamed >/etc/hostname");
     host.wait_for("mgmt status", "2 ok, 2 paused");
     host.reset();
-    host.wait_for("mgmt status", "1 changed, 1 ok, 2 paused");
+    host.wait_for("mgmt status", "2 ok, 2 paused; in total, 1 change ");
     assert_eq!(
         host.shell("hostname; cat /srv/a /srv/boots; systemctl is-active app"),
         "renamed\nhand\nboot\nboot\ninactive\n"

@@ -297,7 +297,8 @@ fn enabling_a_running_service_with_aliases_leaves_one_process() {
 fn a_service_that_cannot_start_is_reported_and_not_retried_forever() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
-    let fails = "[Service]\nType=notify\nExecStart=/bin/sh -c 'echo configuration is bad: line 7; exit 3'\n";
+    // On a busy machine, journald needs a moment to store the line.
+    let fails = "[Service]\nType=notify\nExecStart=/bin/sh -c 'echo configuration is bad: line 7; sleep 2; exit 3'\n";
     host.write("/etc/systemd/system/fails.service", fails);
     host.write("/etc/systemd/system/crashes.service", "[Service]\nExecStart=/bin/sh -c 'sleep 0.05; exit 4'\n");
     host.write("/etc/systemd/system/once.service", "[Service]\nType=oneshot\nExecStart=/bin/true\n");

@@ -10,8 +10,10 @@ fn an_agent_that_restarts_on_a_full_disk_keeps_repairing_its_version() {
         "mkdir -p /var/lib/mgmt; mount -t tmpfs -o size=300m,mode=755 none /var/lib/mgmt",
         "resources: {}",
     );
+    // A running agent would restart itself for these settings, and the stop could interrupt its creation of the mesh.
+    host.sh("systemctl stop mgmt");
     host.write("/etc/mgmt/agent.yaml", "mesh: {new_cluster: true}\n");
-    host.sh("systemctl restart mgmt");
+    host.sh("systemctl start mgmt");
     host.wait_for("mgmt members", "Failure tolerance");
     host.write("/srv/site/graph.yaml", "resources: {file: [{path: /srv/managed, content: right}]}\n");
     host.sh("export HOME=/srv/anna; mkdir -p $HOME/.ssh; ssh-keygen -qt ed25519 -N '' -f $HOME/.ssh/id_ed25519

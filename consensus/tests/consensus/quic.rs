@@ -12,13 +12,13 @@ use mgmt_consensus::quic::{
 };
 use mgmt_consensus::transport::suite;
 use mgmt_consensus::transport::suite::bench::TestNetwork;
-use mgmt_consensus::transport::{ReplyHandle, Transport, TransportError};
+use mgmt_consensus::transport::{Lane, ReplyHandle, Transport, TransportError};
 use mgmt_testkit::wait::WAIT_MAX;
 use openraft_rt_tokio::TokioRuntime;
 
 use crate::quic_support::{
-    Authority, CLUSTER, Cuts, KillableMember, Mesh, PeerList, ask, echo, loopback, name, patient, start_relay,
-    until_reached,
+    Authority, CLUSTER, Cuts, KillableMember, Mesh, PeerList, ask, echo, loopback, name, patient, start_jittery_relay,
+    start_relay, until_reached,
 };
 
 /// Addresses of UDP relays, by the peer that connects, the called peer and its real address.
@@ -78,6 +78,21 @@ async fn the_transport_suite_passes() {
     let fabric =
         RelayNetwork { mesh: Mesh::new(), cuts: Cuts::default(), wires: Arc::default(), endpoints: Mutex::default() };
     suite::test_all::<TokioRuntime, QuicTransport, _>(&fabric).await;
+}
+
+/// If reordering counted as loss, the congestion window would stay at a few packets, and this would take many minutes.
+#[tokio::test]
+#[ignore = "slow: .ci/run"]
+async fn a_large_message_crosses_a_long_path_that_reorders_packets() {
+    let mesh = Mesh::new();
+    let (_here, caller) = mesh.join(1);
+    let (there, server) = mesh.join(2);
+    mesh.book.list(PeerId(2), vec![start_jittery_relay(there.local_address(), 95..106).await]);
+    echo(&server);
+    until_reached(&caller, PeerId(2)).await;
+    let message = Bytes::from(vec![7; 2 << 20]);
+    let answer = caller.call(PeerId(2), Lane::Append, message.clone(), WAIT_MAX).await;
+    assert!(answer.unwrap() == message);
 }
 
 /// Repeats a call until the connection is gone.

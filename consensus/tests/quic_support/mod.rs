@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use mgmt_consensus::quic::{AuthenticatedPeer, Endpoint, PeerAuthorizer, QuicOptions, QuicTransport, TlsCredentials};
 use mgmt_consensus::transport::{Lane, ReplyHandle as _, Transport as _, TransportError};
 use mgmt_consensus::{ClusterId, PeerId};
+use mgmt_testkit::random::{Random, first_seed};
 use mgmt_testkit::wait::WAIT_MAX;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519};
 
@@ -201,6 +203,31 @@ pub(crate) fn start_relay(from: PeerId, to: PeerId, at: SocketAddr, cuts: Cuts) 
                 },
                 else => {}
             }
+        }
+    });
+    address
+}
+
+/// Starts a UDP relay that delays each packet by a time of its own, and returns its address.
+pub(crate) async fn start_jittery_relay(at: SocketAddr, delay_ms: Range<u64>) -> SocketAddr {
+    let socket = Arc::new(tokio::net::UdpSocket::bind(loopback()).await.unwrap());
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let mut random = Random::new(first_seed());
+        let mut buffer = vec![0; 1 << 16];
+        let mut dialler = at;
+        while let Ok((bytes, source)) = socket.recv_from(&mut buffer).await {
+            if source != at {
+                dialler = source;
+            }
+            let target = if source == at { dialler } else { at };
+            let delay = Duration::from_millis(random.range(delay_ms.clone()));
+            let packet = buffer[..bytes].to_vec();
+            let socket = Arc::clone(&socket);
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                let _lost = socket.send_to(&packet, target).await;
+            });
         }
     });
     address

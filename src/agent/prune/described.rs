@@ -97,8 +97,10 @@ impl PruneInput<'_> {
         };
         let path = given.applied_as.clone().unwrap_or(if path.is_absolute() { normalize_path(&path) } else { path });
         let is_waiting = !self.exchange.waiting.is_empty() || vertices.iter().any(Vertex::is_stand_in);
-        let owner =
-            RemovalOwner { resource: String::new(), limit: vertices.iter().map(|it| it.meta.removals).min().flatten() };
+        // The ends of ordered modules are generated, so the site's `meta` does not reach them.
+        let declared = (0..vertices.len()).filter(|number| !self.graph.lists().checkpoints.contains(number));
+        let lowest_limit = declared.map(|number| vertices[number].meta.removals).min().flatten();
+        let owner = RemovalOwner { resource: String::new(), limit: lowest_limit };
         let limit = self.host.safety.removals.as_ref().and_then(|guard| guard.limit_for(&owner));
         GraphRun {
             name: self.switch.map(|switch| switch.name.clone()),

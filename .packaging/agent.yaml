@@ -3,7 +3,7 @@
 
 graph: /etc/mgmt/graph.d
 noop: false               # true: report drift, change nothing
-removals: 20              # a purge that removes more files waits for `mgmt resume --accept`
+removals: 20              # a purge that removes more files waits for `mgmt confirm`
 undo:
   size: 256MiB
   days: 7

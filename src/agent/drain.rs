@@ -251,7 +251,7 @@ pub(crate) fn other_entry(node: &Node, map: &str) -> Option<Key> {
     node.store.read(|keyspace| keyspace.prefix(&prefix).map(|(key, _)| key).find(|key| **key != own).cloned())
 }
 
-/// Deletes this host's entry, but only while another host has one. Its lease then expires by itself.
+/// Deletes this host's entry, but only while another host has one. Its lease then expires.
 async fn withdraw(node: &Node, map: &str) -> Result<Withdrawn, StoreCallError> {
     let Ok(own) = node.client.map_entry(map) else { return Ok(Withdrawn::WasAbsent) };
     loop {

@@ -152,7 +152,7 @@ impl ExchangeState {
         })
     }
 
-    /// The exports that cannot be published. If the store refuses the whole set, the failure is named `exports`.
+    /// The exports that cannot be published. If the store refuses the whole set, the failure has the name `exports`.
     #[must_use]
     pub fn failures(&self) -> Vec<ExportFailure> {
         let data = self.0.borrow();

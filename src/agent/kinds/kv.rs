@@ -94,6 +94,7 @@ resources:
     value: rack-4
     mapped: true
 ",
+    task_examples: "",
     fields: &[
         field("key", ParamType::Text, "the name", "The key, as in `mgmt kv get`; with `mapped`, the name of the map."),
         field("value", ParamType::Text, "", "The value, at most 256 KiB. If omitted, the key is deleted."),

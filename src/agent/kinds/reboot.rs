@@ -104,6 +104,7 @@ resources:
   - name: host
     window: Sat,Sun 02:00-05:00
 ",
+    task_examples: "",
     fields: &[
         field(
             "if_exists",

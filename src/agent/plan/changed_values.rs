@@ -10,7 +10,7 @@ use std::ops::Range;
 use mgmt_engine::redaction::{BLANK, blank_secrets};
 use mgmt_site::assemble::{UsedValue, UsedValues};
 
-/// With more changed lines, no values are named: the search takes the product of both numbers.
+/// With more changed lines, no values are listed: the search takes the product of both numbers.
 const LINES_MAX: usize = 1000;
 const OTHER_TEXT: &str = "other text";
 const HIDDEN: &str = "(hidden)";

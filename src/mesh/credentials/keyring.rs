@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::credentials::member_credentials::{self, MemberCredentials};
 use crate::state_dir::{MeshStateDir, StateFile};
 
-/// How many replaced certificates are kept. A clock may jump several times before it is right.
+/// How many replaced certificates are kept. A clock may jump several times before it is correct.
 const SPARE_CERTIFICATES_MAX: usize = 4;
 
 /// The current credentials, and the CA if this host has its key.

@@ -1,6 +1,6 @@
 //! What a service's resource needs from the agent for a restart: the drain before it, and an operator's request for one.
 //!
-//! A service is named by its resource's exclusive name, such as `the unit nginx.service`.
+//! A service is identified by its resource's exclusive name, such as `the unit nginx.service`.
 
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Drift, Fault, Resource, ResourceTraits,
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Drift, Fault, Prefetch, Resource, ResourceTraits,
     ResourceWatch, Signal,
 };
 
@@ -32,6 +32,8 @@ pub trait DynResource: Any + Debug + Send + Sync {
     fn traits(&self) -> ResourceTraits;
     /// See [`Resource::validate_draft`].
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>>;
+    /// See [`Resource::prefetch`].
+    fn prefetch(&self) -> Option<Prefetch>;
     /// Whether both are of the same kind and equal in every parameter.
     fn equals(&self, other: &dyn DynResource) -> bool;
 }
@@ -111,6 +113,10 @@ impl<R: Resource> DynResource for R {
 
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
         Resource::validate_draft(self, draft)
+    }
+
+    fn prefetch(&self) -> Option<Prefetch> {
+        Resource::prefetch(self)
     }
 
     fn equals(&self, other: &dyn DynResource) -> bool {

@@ -10,7 +10,8 @@ use crate::dyn_resource::{AnyResource, PendingRepair};
 use crate::id::Id;
 use crate::reason::Deferral;
 use crate::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Drift, Fault, ResourceWatch, Signal, WatchTask,
+    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Drift, Fault, ResourceWatch, Signal,
+    WatchTask,
 };
 
 /// The moment at which a gate is asked.
@@ -159,6 +160,13 @@ impl GatedResource {
             }
             (Some(deferral), _) => Ok(CheckResult::Deferred(deferral)),
         }
+    }
+
+    /// Whether the gates would allow a check now. Like a plan, this waits for nothing and records nothing.
+    pub(crate) async fn is_open_for_check(&self) -> bool {
+        let context = CheckContext::for_cause(Cause::First);
+        let ask = |gate: &dyn Gate| gate.ask(&self.question(Stage::BeforeCheck, &context, None));
+        matches!(self.first_closed(ask).await, Ok(None))
     }
 
     pub(crate) async fn apply(&self, repair: Box<dyn PendingRepair>, context: ApplyContext) -> Result<Applied, Fault> {

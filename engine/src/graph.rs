@@ -5,6 +5,7 @@
 pub mod diff;
 pub mod later_packages;
 pub mod meta;
+pub mod upcoming_packages;
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;

@@ -40,6 +40,9 @@ pub use planned_effects::{PlannedEffect, PlannedEffects, PlannedPackage};
 /// A boxed future, as the engine stores it.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
+/// See [`Resource::prefetch`].
+pub type Prefetch = BoxedFuture<Box<dyn Send>>;
+
 /// One piece of desired state on this host, such as a file or a service.
 ///
 /// Derive `PartialEq` from the resource's parameters. When a new graph has an equal resource, the engine keeps the
@@ -86,6 +89,15 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
         None
     }
 
+    /// Requests the download of what a later repair will install. Returns `None` if there is nothing to download.
+    ///
+    /// The engine calls this during an installation, for all resources of a later transaction, and then awaits their
+    /// futures. A future may change nothing but a cache, and may be dropped at any await point. Dropping its result
+    /// deletes what was not used.
+    fn prefetch(&self) -> Option<Prefetch> {
+        None
+    }
+
     /// Reacts to a notification from a changed predecessor, for example by reloading a service.
     ///
     /// The engine calls this after the check, and after the repair if there was drift. It skips the call if `apply`
@@ -121,6 +133,9 @@ pub struct ResourceTraits {
     pub only_writes_files: bool,
     /// Whether only later package installations need the resource. Its failure then does not postpone a reboot.
     pub only_supplies_packages: bool,
+    /// Whether the resource changes the package manager's sources, keys or settings. Packages that are ordered after it
+    /// are not downloaded before it has finished.
+    pub configures_packages: bool,
     /// Whether the resource installs a package. Meanwhile, resources that lack a file, unit or account wait instead of
     /// failing, because the package may provide it.
     pub installs_package: bool,
@@ -152,6 +167,7 @@ impl ResourceTraits {
         is_polled: false,
         only_writes_files: false,
         only_supplies_packages: false,
+        configures_packages: false,
         installs_package: false,
         uses_shipped_objects: false,
         id_allocation: None,

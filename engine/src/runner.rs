@@ -13,6 +13,7 @@ mod action_future;
 pub mod core;
 pub mod job;
 mod parked;
+mod prefetch;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -165,6 +166,7 @@ impl Engine {
                 published_state: EngineState::Working,
                 urgency: Urgency::None,
                 semaphore_tasks: BTreeMap::new(),
+                prefetch: None,
             }),
             work: Condvar::new(),
             workers: Mutex::default(),
@@ -419,6 +421,7 @@ impl Drop for Engine {
     fn drop(&mut self) {
         let mut core = self.shared.lock();
         core.stopped = true;
+        core.prefetch = None;
         let watches: Vec<_> = core.slots.iter_mut().filter_map(|slot| slot.watch.take()).collect();
         drop(core);
         drop(watches);
@@ -457,6 +460,9 @@ impl EngineShared {
             schedule if schedule.is_converged() => EngineState::Converged,
             _ => EngineState::Working,
         };
+        if state != EngineState::Working {
+            core.prefetch = None;
+        }
         let refreshes_version = core.schedule.pending_refreshes_version();
         let dropped = core.free_slots();
         let (has_messages, wake_count) = (!core.outbox.is_empty(), core.workers_to_wake(self.cores, pulls));

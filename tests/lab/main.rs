@@ -78,6 +78,7 @@ mod rolling_upgrade;
 mod safeguards;
 mod script_kinds;
 mod semaphores;
+mod server_build;
 mod services;
 mod services_together;
 mod signals;

@@ -61,6 +61,12 @@ fn a_failed_repair_is_finished_and_notifies_unless_it_has_touched_nothing() {
 }
 
 #[test]
+fn later_packages_are_downloaded_while_the_first_installs() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, STORY_NEEDS);
+    run_stories(SystemdHost::boot, &["downloads"]);
+}
+
+#[test]
 #[ignore = "long: .ci/release setups"]
 fn setups_of_packages_work_on_debian_13() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, STORY_NEEDS, RELEASE_NEEDS);

@@ -16,7 +16,7 @@ use crate::reason::{Deferral, Reason};
 use crate::redaction::blank_in_message;
 use crate::report::Report;
 use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal, Urgency, VertexTicket};
-use crate::runner::job::{ActionJob, ActionResult, SemaphoreTask};
+use crate::runner::job::{ActionJob, ActionResult, PrefetchTask, SemaphoreTask};
 use crate::schedule::vertex::SemaphoreRequestId;
 use crate::schedule::{ActionKind, CheckSummary, Schedule, ScheduleEvent};
 
@@ -63,6 +63,7 @@ pub(super) struct EngineCore {
     pub(super) urgency: Urgency,
     /// Tasks that acquire or hold cluster semaphores, by request.
     pub(super) semaphore_tasks: BTreeMap<SemaphoreRequestId, SemaphoreTask>,
+    pub(super) prefetch: Option<PrefetchTask>,
 }
 
 /// A message for the observer.

@@ -1,7 +1,9 @@
 //! A job of a worker, and its outcome.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::dyn_resource::PendingRepair;
@@ -45,5 +47,18 @@ pub(super) struct SemaphoreTask(pub(crate) AbortHandle);
 impl Drop for SemaphoreTask {
     fn drop(&mut self) {
         self.0.abort();
+    }
+}
+
+/// The task that downloads packages ahead. It lives from the first installation until the engine converges. Dropping
+/// this ends the download, and deletes the files that no installation has used.
+pub(super) struct PrefetchTask {
+    pub(super) task: AbortHandle,
+    pub(super) installation_started: Arc<Notify>,
+}
+
+impl Drop for PrefetchTask {
+    fn drop(&mut self) {
+        self.task.abort();
     }
 }

@@ -178,6 +178,9 @@ impl EngineShared {
             self.persist_refreshes(refreshes, true);
         }
         let kind = job.action.kind;
+        if kind == ActionKind::Apply && job.resource.resource.traits().installs_package {
+            self.start_prefetching();
+        }
         let mut future = match catch_unwind(AssertUnwindSafe(|| action_future(job, signal))) {
             Ok(future) => PanicCatcher(future),
             Err(panic) => return Some(ActionResult::failed(kind, panic_fault(&*panic))),

@@ -7,6 +7,7 @@
 use crate::clock::Moment;
 use crate::graph::Graph;
 use crate::graph::later_packages::{LaterPackages, PackageRank};
+use crate::graph::upcoming_packages::VertexProgress;
 use crate::reason::{Deferral, Reason};
 use crate::resource::{Cause, Fault, PackageOverlap};
 use crate::schedule::Schedule;
@@ -42,6 +43,23 @@ impl Schedule {
         for vertex in &self.vertices {
             self.packages.count(vertex.package_rank, false, vertex.phase.makes_progress());
         }
+    }
+
+    /// How far each vertex of the graph has come, by number.
+    pub fn progress_of_vertices(&self) -> Vec<VertexProgress> {
+        let progress = |slot: &u32| {
+            let vertex = &self.vertices[*slot as usize];
+            if vertex.is_clean() {
+                VertexProgress::Done
+            } else if vertex.has_failed() || vertex.phase == Phase::AwaitingWatch {
+                VertexProgress::Stuck
+            } else if vertex.phase == Phase::Idle && vertex.standstill(self.options.noop).is_none() && !self.draining {
+                VertexProgress::Upcoming
+            } else {
+                VertexProgress::Underway
+            }
+        };
+        self.slots.iter().map(progress).collect()
     }
 
     /// The packages that are not ordered after this vertex.

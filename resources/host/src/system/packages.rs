@@ -32,7 +32,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use mgmt_engine::reason::Deferral;
-use mgmt_engine::resource::{Fault, PlannedEffects, Signal};
+use mgmt_engine::resource::{Fault, PlannedEffects, Prefetch, Signal};
 
 use crate::machine::Machine;
 use crate::system::bus::Bus;
@@ -53,6 +53,11 @@ use watchers::{PackageWatchers, VersionInterest};
 
 /// The directories with the files that describe package sources.
 pub const SOURCE_DIRECTORIES: [&str; 4] = ["/etc/apt", "/etc/yum.repos.d", "/etc/dnf", "/usr/share/keyrings"];
+
+/// Whether a path is in one of the [`SOURCE_DIRECTORIES`].
+pub fn is_package_configuration(path: &Path) -> bool {
+    SOURCE_DIRECTORIES.iter().any(|directory| path.starts_with(directory))
+}
 
 /// A directory for files that a package tool has to read. It is removed when dropped. /tmp may be too small.
 pub fn scratch_directory(mode: u32) -> Result<tempfile::TempDir, Fault> {
@@ -195,6 +200,22 @@ impl Packages {
         allowance: Arc<change::RemovalAllowance>,
     ) -> Result<Option<PackageResult>, Fault> {
         self.queue.request(self.active_provider(provider), provider, member, alone, allowance).await
+    }
+
+    /// Requests the download of a package that a later transaction will install. Only apt supports that.
+    pub fn prefetch(&self, provider: Provider, member: &PackageChange) -> Option<Prefetch> {
+        let backend = Arc::clone(&self.active_provider(provider).backend);
+        let PackageBackend::Apt(apt) = &*backend else { return None };
+        if member.origin != PackageOrigin::Sources {
+            return None;
+        }
+        apt.request_download(member.clone());
+        Some(Box::pin(async move {
+            match &*backend {
+                PackageBackend::Apt(apt) => apt.download_requested().await,
+                _ => Box::new(()),
+            }
+        }))
     }
 
     /// Raises the signal when this package may have changed, or when another version may be available. The watch is

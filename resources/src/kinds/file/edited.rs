@@ -253,6 +253,10 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         }
     }
 
+    pub(crate) fn configures_packages(&self) -> bool {
+        self.file.traits().configures_packages
+    }
+
     pub(crate) fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
         self.file.validate_draft(draft)
     }

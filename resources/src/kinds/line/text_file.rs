@@ -38,7 +38,12 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     type Drift = PartDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { uses_shipped_objects: true, only_writes_files: true, ..ResourceTraits::PROVABLE }
+        ResourceTraits {
+            uses_shipped_objects: true,
+            only_writes_files: true,
+            configures_packages: self.0.configures_packages(),
+            ..ResourceTraits::PROVABLE
+        }
     }
 
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {

@@ -6,6 +6,7 @@
 mod marks;
 pub mod needrestart;
 mod output;
+mod prefetch;
 pub(super) mod sources;
 mod units;
 
@@ -22,18 +23,21 @@ use self::sources::LISTS_DIR;
 use crate::machine::Machine;
 use crate::system::packages::apt::units::PackageUnits;
 use crate::system::packages::change::{
-    PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview, UpgradeStep,
-    common_recommends,
+    Conflicts, PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview,
+    UpgradeStep, common_recommends,
 };
 use crate::system::packages::command::{self, run_to_end};
 use crate::system::packages::dpkg::{CONFFILE_OPTIONS, Dpkg, ENVIRONMENT, split_architecture};
 use crate::system::packages::error::TransactionError;
-use crate::system::packages::model::{CurrentPackageState, DesiredPackageState, VersionsByPackage, WatchedPath};
+use crate::system::packages::model::{
+    CurrentPackageState, DesiredPackageState, VersionsByPackage, WatchedPath, list_packages,
+};
 use crate::system::packages::refresh_limit::ListRefreshLimit;
-use crate::system::packages::version_cache::VersionCache;
+use crate::system::packages::version_cache::{InstalledState, VersionCache};
 use crate::system::tools::{self, Tool, format_status};
 
 use output::RepairableProblem;
+use prefetch::{Installation, Prefetcher};
 
 /// How long apt-get waits for the lock of dpkg: longer than another process needs to upgrade the whole system.
 const LOCK_TIMEOUT_SECONDS: u32 = 1_800;
@@ -50,14 +54,15 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(LOCK_TIMEOUT_SECONDS as u64);
 /// How many different problems are repaired in one transaction. Each kind of problem is repaired only once.
 const REPAIRS_MAX: u32 = 4;
 
-/// Files that determine the available versions.
-const SOURCES: [&str; 6] = [
-    "/var/lib/dpkg/status",
-    LISTS_DIR,
+/// The files and directories that determine the available versions, besides the lists and dpkg's database.
+const VERSION_SETTINGS: [&str; 7] = [
     "/etc/apt/sources.list",
     "/etc/apt/sources.list.d",
     "/etc/apt/preferences",
     "/etc/apt/preferences.d",
+    "/etc/apt/apt.conf",
+    "/etc/apt/apt.conf.d",
+    "/var/lib/dpkg/arch",
 ];
 
 /// The tools, and cached results.
@@ -67,6 +72,7 @@ pub(super) struct AptBackend {
     pub(super) marks: marks::AutomaticMarks,
     units: PackageUnits,
     version_cache: VersionCache,
+    prefetcher: Prefetcher,
     pub(super) refresh_limit: ListRefreshLimit,
 }
 
@@ -77,6 +83,7 @@ impl AptBackend {
             marks: marks::AutomaticMarks::of(machine),
             units: PackageUnits::default(),
             version_cache: VersionCache::default(),
+            prefetcher: Prefetcher::default(),
             refresh_limit: ListRefreshLimit::new(&sources::SOURCE_PATHS),
         }
     }
@@ -137,7 +144,11 @@ impl AptBackend {
 
     /// Looks up available versions with `apt-cache`.
     pub(super) async fn available_versions(&self, names: &[&str]) -> Result<VersionsByPackage, Fault> {
-        let versions = self.version_cache.get(names, &SOURCES, async |missing| {
+        let lists: Vec<_> = sources::with_members(&VERSION_SETTINGS).chain([LISTS_DIR.into()]).collect();
+        let version = self.dpkg.version();
+        let database = self.dpkg.read().await?;
+        let installed = InstalledState { version, contains: &|name| database.get(name).version.is_some() };
+        let versions = self.version_cache.get(names, &lists, installed, async |missing| {
             let mut found = output::parse_policy(&query_cache("policy", &missing).await?);
             // apt leaves out the architecture of this machine, and that of packages for all architectures.
             let is_shortened = |name: &String| {
@@ -209,9 +220,20 @@ impl AptBackend {
         &self,
         action: PackageAction,
         members: &[PackageChange],
+        conflicts: Conflicts,
     ) -> Result<(), TransactionError> {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let mut arguments = transaction_arguments(action, members);
+        if action == PackageAction::Install {
+            self.prefetcher.hand_over(&names).await;
+            // If the database cannot be opened, apt reports that.
+            if let Ok(status) = fs::File::open(self.dpkg.status_file()) {
+                self.prefetcher.announce(Installation::new(arguments.clone(), status));
+            }
+        }
+        if conflicts == Conflicts::NotPreviewed {
+            arguments.insert(0, "--no-remove".to_owned());
+        }
         // The other members are missing or have another version, so this reinstalls only packages that lost a unit.
         if action == PackageAction::Install
             && let Ok(states) = self.current_states(&names).await
@@ -231,6 +253,41 @@ impl AptBackend {
             error.add(general(fault));
         }
         result
+    }
+
+    /// Adds a package to the next call of [`download_requested`](Self::download_requested).
+    pub(super) fn request_download(&self, member: PackageChange) {
+        self.prefetcher.request(member);
+    }
+
+    /// Downloads what the requested packages need, once a transaction has started. The result holds the files.
+    pub(super) async fn download_requested(&self) -> Box<dyn Send> {
+        let mut members = self.prefetcher.take_requests();
+        let Ok(database) = self.dpkg.read().await else { return Box::new(()) };
+        members.retain(|member| {
+            let current = database.get(&member.name);
+            let may_be_outdated = member.wanted == DesiredPackageState::Newest;
+            !current.held && (may_be_outdated || member.wanted.difference(&current, None).is_some())
+        });
+        if members.is_empty() {
+            return Box::new(());
+        }
+        let Some(installation) = self.prefetcher.installation().await else { return Box::new(()) };
+        let mut batches = Vec::new();
+        // These are the transactions that the queue will form.
+        members.sort_by_key(|member| member.recommends);
+        for group in members.chunk_by(|a, b| a.recommends == b.recommends) {
+            if sources::are_newer_than_lists() {
+                break;
+            }
+            let names: Vec<_> = group.iter().map(|member| member.name.clone()).collect();
+            let arguments = transaction_arguments(PackageAction::Install, group);
+            match self.prefetcher.download(names.clone(), &arguments, &installation).await {
+                Ok(batch) => batches.push(batch),
+                Err(fault) => tracing::debug!("cannot download {} ahead: {fault}", list_packages(&names)),
+            }
+        }
+        Box::new(batches)
     }
 
     /// After one package has failed, apt leaves the others unpacked, with their services stopped. They are finished here.

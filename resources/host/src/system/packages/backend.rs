@@ -159,7 +159,7 @@ impl PackageBackend {
         conflicts: Conflicts,
     ) -> Result<(), TransactionError> {
         match self {
-            Self::Apt(apt) => apt.run_transaction(action, members).await,
+            Self::Apt(apt) => apt.run_transaction(action, members, conflicts).await,
             Self::Dnf(dnf) => dnf.run_transaction(action, members, conflicts).await,
             Self::PackageKit(daemon) => daemon.run_transaction(action, members).await,
             #[cfg(test)]
@@ -196,6 +196,11 @@ impl PackageBackend {
             found.insert((*name).to_owned(), providers);
         }
         found
+    }
+
+    /// Whether the tool supports [`Conflicts::NotPreviewed`]. dnf always removes the packages that become obsolete.
+    pub(super) const fn can_refuse_removals(&self) -> bool {
+        matches!(self, Self::Apt(_))
     }
 
     /// Whether the name of a virtual package is enough to install its only provider.

@@ -51,11 +51,15 @@ pub(super) struct TransactionPreview {
     pub(super) removed: Vec<String>,
 }
 
-/// What an installation does about installed packages that conflict with it. Only dnf has the choice.
+/// What an installation does about installed packages that conflict with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Conflicts {
+    /// The preview showed no removal. Only dnf enforces that.
     Fail,
+    /// The preview showed removals, and they are allowed.
     Remove,
+    /// There was no preview, so the tool must stop before it removes anything. Only apt can do that.
+    NotPreviewed,
 }
 
 /// A transaction for all packages of the host.

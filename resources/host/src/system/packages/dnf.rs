@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use mgmt_engine::resource::Fault;
 
+use crate::system::files::paths_in;
 use crate::system::packages::change::{
     Conflicts, PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview,
     UpgradeStep,
@@ -19,18 +20,20 @@ use crate::system::packages::change::{
 use crate::system::packages::command::run_to_end;
 use crate::system::packages::dpkg::split_architecture;
 use crate::system::packages::error::{self, TransactionError, join_lines};
-use crate::system::packages::file_cache::FileCache;
+use crate::system::packages::file_cache::{FileCache, FileSetVersion};
 use crate::system::packages::model::{
     AvailableVersions, CurrentPackageState, DesiredPackageState, VersionsByPackage, WatchedPath,
 };
 use crate::system::packages::refresh_limit::ListRefreshLimit;
-use crate::system::packages::version_cache::VersionCache;
+use crate::system::packages::version_cache::{InstalledState, VersionCache};
 use crate::system::tools::{self, Tool, ToolOutput, format_status};
 
 /// The directories of the package lists: those of dnf 4 and dnf 5.
 const LISTS_DIRS: [&str; 2] = ["/var/cache/dnf", "/var/cache/libdnf5"];
 /// The package sources. A change of one of them is reason to refresh the lists at once.
 const SOURCES: [&str; 3] = ["/etc/yum.repos.d", "/etc/dnf/dnf.conf", "/etc/pki/rpm-gpg"];
+/// The settings that choose among the packages of the lists: module streams and variables.
+const SELECTIONS: [&str; 2] = ["/etc/dnf/modules.d", "/etc/dnf/vars"];
 /// The files of the rpm database in its different formats. A machine has one of them.
 const DATABASES: [&str; 5] = ["rpmdb.sqlite", "rpmdb.sqlite-wal", "Packages.db", "Packages", "Index.db"];
 /// The time limit for a query. With slow mirrors, refreshing the lists takes minutes.
@@ -170,8 +173,12 @@ impl DnfBackend {
     /// Looks up available versions with two runs of `dnf repoquery`: for all versions, and for updates.
     pub(super) async fn available_versions(&self, names: &[&str]) -> Result<VersionsByPackage, Fault> {
         let directory = self.directory().await?;
-        let lists: Vec<_> = DATABASES.map(|name| directory.join(name)).into_iter().chain(list_files()).collect();
-        self.version_cache.get(names, &lists, |requested| self.query_versions(requested)).await
+        let version = FileSetVersion::of(&DATABASES.map(|name| directory.join(name)));
+        let database = self.installed().await?;
+        let installed = InstalledState { version, contains: &|name| version_of(&database.versions, name).is_some() };
+        let mut lists = list_files();
+        lists.extend(SELECTIONS.iter().flat_map(|directory| paths_in(Path::new(directory)).unwrap_or_default()));
+        self.version_cache.get(names, &lists, installed, |requested| self.query_versions(requested)).await
     }
 
     async fn query_versions(&self, names: BTreeSet<String>) -> Result<VersionsByPackage, Fault> {

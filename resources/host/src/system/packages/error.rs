@@ -48,6 +48,11 @@ impl TransactionError {
         self.about_package(name).unwrap_or(&self.message)
     }
 
+    /// Whether apt refused to run because it would have removed a package.
+    pub(super) fn is_refused_removal(&self) -> bool {
+        self.message.contains("remove is disabled")
+    }
+
     /// Whether packages exclude each other.
     pub(super) fn is_conflict(&self) -> bool {
         let names_conflict =

@@ -5,8 +5,9 @@
 //! ones are found by name, if the tool named them, or else by repeating the transaction with halves of the rest. The
 //! package database alone decides about each package.
 //!
-//! Before each run the tool is asked what it would do. A transaction that would remove a package that the graph wants
-//! installed is refused: the two would replace each other forever. Other removed packages are reported.
+//! No package is removed without a preview. A transaction that would remove a package that the graph wants installed is
+//! refused: the two would replace each other forever. Other removed packages are reported. A preview takes about a
+//! second, and few installations remove anything, so apt first runs with removals forbidden.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -271,13 +272,20 @@ impl<'t> PackageTransaction<'t> {
 
     /// Runs the tool until each package has a result.
     async fn run(&mut self, members: Vec<PackageChange>, allowances: &RemovalAllowances) {
+        // Answers are stored before the run, and must not be stored for a package that the preview would refuse.
+        let mut may_skip_preview = self.action == PackageAction::Install
+            && self.backend.can_refuse_removals()
+            && members.iter().all(|member| member.answers.is_empty());
         let mut groups = vec![members];
         while let Some(group) = groups.pop() {
             if group.is_empty() {
                 continue;
             }
             self.runs += 1;
-            let removed = match self.impact(&group, allowances).await {
+            let is_previewed = !std::mem::take(&mut may_skip_preview);
+            let impact =
+                if is_previewed { self.impact(&group, allowances).await } else { TransactionImpact::Run(Vec::new()) };
+            let removed = match impact {
                 TransactionImpact::Run(removed) => removed,
                 TransactionImpact::Split if self.runs < RUNS_MAX => {
                     groups.extend(halves(&group));
@@ -298,7 +306,11 @@ impl<'t> PackageTransaction<'t> {
             let error = match self.backend.store_answers(self.action, &group, self.wanted).await {
                 Ok(()) => {
                     // After a failed preview, nothing is known about removals, so none is allowed.
-                    let conflicts = if removed.is_empty() { Conflicts::Fail } else { Conflicts::Remove };
+                    let conflicts = match (is_previewed, removed.is_empty()) {
+                        (false, _) => Conflicts::NotPreviewed,
+                        (true, true) => Conflicts::Fail,
+                        (true, false) => Conflicts::Remove,
+                    };
                     let run = Box::pin(self.backend.run_transaction(self.action, &group, conflicts));
                     let (result, is_untouched) = self.backend.observe(run).await;
                     self.touched.extend(group.iter().filter(|_| !is_untouched).map(|member| member.name.clone()));
@@ -306,6 +318,10 @@ impl<'t> PackageTransaction<'t> {
                 }
                 Err(fault) => Some(TransactionError { message: fault.to_string(), ..TransactionError::default() }),
             };
+            if !is_previewed && error.as_ref().is_some_and(|error| error.is_refused_removal() || error.is_conflict()) {
+                groups.push(group);
+                continue;
+            }
             let names: Vec<&str> = group.iter().map(|member| member.name.as_str()).collect();
             let states = match self.backend.current_states(&names).await {
                 Ok(states) => states,

@@ -88,6 +88,35 @@ pub(super) fn parse_simulation(text: &str) -> TransactionPreview {
     TransactionPreview { removed: removed.filter_map(|rest| rest.split(' ').next()).map(str::to_owned).collect() }
 }
 
+/// A file that apt would download.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct PackageDownload {
+    /// The file's name in apt's cache.
+    pub(super) name: String,
+    /// As `PACKAGE:ARCHITECTURE=VERSION`.
+    pub(super) version: String,
+    pub(super) bytes: u64,
+}
+
+/// Parses the output of `apt-get --print-uris`, with lines such as `'URI' NAME_VERSION_ARCHITECTURE.deb BYTES HASH`.
+/// Files on this host are left out, because apt reads those where they are.
+pub(super) fn parse_downloads(text: &str) -> Vec<PackageDownload> {
+    let download = |line: &str| {
+        let (uri, rest) = line.strip_prefix('\'')?.rsplit_once("' ")?;
+        let mut words = rest.split(' ');
+        let name = words.next().filter(|name| !name.contains('/'))?;
+        let bytes = words.next()?.parse().ok()?;
+        let [package, version, architecture] = name.strip_suffix(".deb")?.split('_').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let suffix = if architecture == "all" { String::new() } else { format!(":{architecture}") };
+        let version = format!("{package}{suffix}={}", version.replace("%3a", ":"));
+        let is_local = uri.starts_with("file:") || uri.starts_with("cdrom:");
+        (!is_local).then(|| PackageDownload { name: name.to_owned(), version, bytes })
+    };
+    text.lines().filter_map(download).collect()
+}
+
 /// The packages that an upgrade passes over.
 pub(super) fn parse_kept_back(text: &str) -> Vec<String> {
     names_below(text, "The following packages have been kept back:")
@@ -257,6 +286,17 @@ mod tests {
 
     fn output(code: i32, stderr: &str) -> ToolOutput {
         ToolOutput { status: ExitStatus::from_raw(code << 8), stdout: String::new(), stderr: stderr.to_owned() }
+    }
+
+    #[test]
+    fn downloads_are_read_with_their_epoch_and_architecture() {
+        let text = "'http://m/pool/redis_8.0_amd64.deb' redis_5%3a8.0-1_amd64.deb 67 MD5Sum:0\n\
+            'https://m/doc.deb' doc_1.0~rc1_all.deb 5 \n\
+            'file:/srv/local.deb' local_1_all.deb 9 MD5Sum:0\n\
+            'http://m/x.deb' ../x_1_all.deb 9 MD5Sum:0\n\
+            NOTE: this is no file\n";
+        let found: Vec<_> = parse_downloads(text).into_iter().map(|file| (file.version, file.bytes)).collect();
+        assert_eq!(found, [("redis:amd64=5:8.0-1".to_owned(), 67), ("doc=1.0~rc1".to_owned(), 5)]);
     }
 
     #[test]

@@ -30,7 +30,7 @@ fn changed_at(path: &Path) -> Option<SystemTime> {
 }
 
 /// These paths and their members.
-fn with_members(paths: &[&str]) -> impl Iterator<Item = PathBuf> {
+pub(super) fn with_members(paths: &[&str]) -> impl Iterator<Item = PathBuf> {
     paths.iter().flat_map(|path| paths_in(Path::new(path)).unwrap_or_default().into_iter().chain([PathBuf::from(path)]))
 }
 

@@ -39,6 +39,8 @@ pub struct KindInfo {
     pub undo: &'static str,
     /// A short graph that uses the kind.
     pub example: &'static str,
+    /// Graphs for common tasks, separated by `---` lines. Each starts with its heading in a comment. May be empty.
+    pub task_examples: &'static str,
     /// The parameters, in the order in which `mgmt explain` lists them.
     pub fields: &'static [ParamInfo],
     /// The names of the parameters that few graphs need. They are listed after the others.

@@ -154,7 +154,7 @@ fn the_tables_in_other_pages_are_current() {
         ("automatic edges", table(["resource", "waits for"], automatic)),
         ("first format keys", keys(&first_format)),
         ("verbs", verbs()),
-        ("reasons", reasons::table()),
+        ("reasons", reasons::tables()),
         ("exit codes", exit_codes()),
         ("collect keys", keys(&collect::ITEM_KEY_DOCS)),
         ("kv pipe", pipe_protocol()),

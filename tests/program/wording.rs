@@ -21,15 +21,21 @@ fn the_first_screen_of_the_help_is_enough_to_start() {
     let help = directory.mgmt(["--help"]).expect_code(0).out;
     let screen: Vec<_> = help.lines().take(24).collect();
     let steps: Vec<_> = screen.iter().filter_map(|line| line.strip_prefix("  mgmt ")?.split("  ").next()).collect();
+    let (workflows, steps) = steps.split_at(3);
+    assert_eq!(workflows, ["apply SITE --agent", "apply SITE --ssh LIST", "deploy SITE"], "{help}");
     assert_eq!(steps, ["demo", "init hello", "plan hello", "apply hello", "explain file"], "{help}");
     // The demo has a test of its own.
     for step in &steps[1..] {
         directory.mgmt(step.split(' ')).expect_code(0);
     }
     assert_eq!(directory.read("hello/files/f1"), "i am f1\n");
-    for word in ["the agent", "mgmt run", "mgmt status", "Write a graph:"] {
-        assert!(screen.join("\n").contains(word), "{word} is not on the first screen:\n{help}");
-    }
+    assert!(screen.contains(&"Write a graph:"), "{help}");
+}
+
+#[test]
+fn the_short_help_fits_one_screen() {
+    let help = ProgramDirectory::new().mgmt(["-h"]).shows(0, &["--agent", "--ssh", "\n  status ", "mgmt --help"]).out;
+    assert!(help.lines().count() <= 23 && help.lines().all(|line| line.len() <= 80), "{help}");
 }
 
 #[test]

@@ -108,6 +108,7 @@ resources:
       limit_item: nofile
       value: '8192'
 ",
+    task_examples: "",
     fields: &[
         field(
             "module",

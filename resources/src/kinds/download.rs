@@ -90,6 +90,7 @@ resources:
       retry: 3
       delay: 2000
 ",
+    task_examples: include_str!("examples/download.yaml"),
     fields: FIELDS,
     rare_fields: &["timeout", "bytes_max"],
     build,
@@ -212,7 +213,7 @@ impl Resource for Download {
     type Drift = file::FileDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits::PROVABLE
+        ResourceTraits { configures_packages: self.file.traits().configures_packages, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

@@ -43,6 +43,7 @@ use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::packages::is_package_configuration;
 use mgmt_host::system::paths::resolver::{self, ResolveError, ResolvedEntry};
 use mgmt_host::system::watches::FileWatchGuard;
 use mgmt_host::{HostRef, HostServices};
@@ -215,6 +216,7 @@ resources:
     recurse: true
     purge: true                  # remove files that are not in the source
 ",
+    task_examples: include_str!("examples/file.yaml"),
     fields: fields::FIELDS,
     rare_fields: &[
         "dirname",
@@ -361,7 +363,11 @@ impl Resource for FileResource {
     type Drift = FileDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { only_writes_files: true, ..ResourceTraits::PROVABLE }
+        ResourceTraits {
+            only_writes_files: true,
+            configures_packages: is_package_configuration(&self.desired.path),
+            ..ResourceTraits::PROVABLE
+        }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

@@ -78,6 +78,7 @@ resources:
   - name: deploy
     groups: [web]
 ",
+    task_examples: "",
     fields: &[
         field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the group exists."),
         field(

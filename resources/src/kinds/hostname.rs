@@ -55,6 +55,7 @@ resources:
     hostname: web1.example.com
     pretty_hostname: Web server in rack 4
 ",
+    task_examples: "",
     fields: &[
         field(
             "hostname",

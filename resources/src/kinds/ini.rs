@@ -85,6 +85,7 @@ resources:
     value: 500M
     separator: '='
 ",
+    task_examples: "",
     fields: FIELDS,
     rare_fields: &["unsafe_writes", "repeated"],
     build,

@@ -158,6 +158,7 @@ resources:
       192.0.2.1 one.lab
       192.0.2.2 two.lab
 ",
+    task_examples: include_str!("examples/line.yaml"),
     fields: FIELDS,
     rare_fields: &["unsafe_writes", "exact_match", "marker", "below_match", "after", "before", "append"],
     build,

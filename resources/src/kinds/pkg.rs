@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Drift, Fault, FixedIn, PlannedEffect,
-    Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
+    Prefetch, Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::safety::held_change::HeldChange;
@@ -84,6 +84,15 @@ packages, a resource with a missing prerequisite waits for the installation inst
 ordered after it, for example in a later module. If a package installs a unit, or a file that mgmt edits, mgmt leaves
 it alone until the installation ends. To make a resource always wait for a package, add a dependency such
 as `after: [\"pkg[sudo]\"]`.
+
+## Downloading ahead
+
+With apt, mgmt downloads the packages of later modules while earlier ones install. The files wait in /var/cache/apt,
+and unused ones are deleted when the run ends. If a download fails or space is short, the installation fetches its
+packages as usual.
+
+Nothing is downloaded ahead in a plan, with `noop`, for a paused resource or outside its window. A package also waits
+for every earlier resource that configures apt, and for an `exec` in its `after`, which may add a repository.
 
 ## Package managers and proxies
 
@@ -165,6 +174,7 @@ resources:
     debconf:
       postfix/main_mailer_type: select Local only
 ",
+    task_examples: include_str!("examples/pkg.yaml"),
     fields: &[
         field(
             "state",
@@ -320,6 +330,10 @@ impl Resource for Pkg {
             return Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }));
         }
         Box::pin(self.forecast(&change, difference, fixed_in, context)).await
+    }
+
+    fn prefetch(&self) -> Option<Prefetch> {
+        self.host.packages.prefetch(self.provider, &self.package)
     }
 
     async fn apply(&self, drift: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {

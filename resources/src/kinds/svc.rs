@@ -187,6 +187,7 @@ resources:
     state: running
     startup: enabled
 ",
+    task_examples: include_str!("examples/svc.yaml"),
     fields: &[
         field(
             "state",

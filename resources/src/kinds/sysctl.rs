@@ -78,6 +78,7 @@ resources:
     value: 10
     persist: false
 ",
+    task_examples: "",
     fields: &[
         field(
             "key",

@@ -8,6 +8,7 @@ pub mod edges;
 mod exit_codes;
 pub mod format;
 pub mod kind;
+pub mod reasons;
 pub mod script_kinds;
 mod settings;
 pub mod topics;
@@ -18,6 +19,7 @@ use serde::Serialize;
 
 use mgmt_base::diagnostic::{Printable, closest_word};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_engine::reason::Reason;
 use mgmt_resources::KindInfo;
 use mgmt_site::assemble;
 
@@ -53,7 +55,13 @@ fn explain(
     if let Some(topic) = word.and_then(|word| prose.find(|topic| topic.names.contains(&word))) {
         return match args.output.is_data() {
             true => args.output.print(&print::versioned(TopicRecord { topic }), out),
-            false => print::text(&topic.text(width), out),
+            false => print::text(&(topic.text(width) + &reason_of_same_name(word, width)), out),
+        };
+    }
+    if let Some(reason) = word.and_then(Reason::from_word) {
+        return match args.output.is_data() {
+            true => args.output.print(&reasons::record(&[reason]), out),
+            false => print::text(&reasons::text(reason, width), out),
         };
     }
     match (topic.as_deref(), args.output.is_data()) {
@@ -69,17 +77,25 @@ fn explain(
         (Some("collect"), true) => args.output.print(&collect::record(), out),
         (Some("exit-codes"), false) => print::text(&exit_codes::text(width), out),
         (Some("exit-codes"), true) => args.output.print(&exit_codes::record(), out),
+        (Some("reasons"), false) if word.is_some() => print::text(&reasons::list(width), out),
+        (Some("reasons"), true) if word.is_some() => args.output.print(&reasons::record(Reason::ALL), out),
         (Some(topic), json) => match kinds.iter().find(|info| info.name == assemble::canonical_kind(topic)) {
             None => Err(unknown_topic(topic, kinds)),
             Some(info) if json => args.output.print(&KindReply::of(info), out),
-            Some(info) => print::text(&kind::text(info, width), out),
+            Some(info) => print::text(&(kind::text(info, width) + &reason_of_same_name(Some(topic), width)), out),
         },
     }
 }
 
+/// A note on the reason that has the same name as a kind or another topic, such as `mount`. Empty if there is none.
+fn reason_of_same_name(topic: Option<&str>, width: usize) -> String {
+    let Some(reason) = topic.and_then(Reason::from_word) else { return String::new() };
+    format!("\nIn the status, this word is also a reason:\n\n{}", reasons::text(reason, width))
+}
+
 /// The error for an unknown topic.
 fn unknown_topic(topic: &str, kinds: &[&'static KindInfo]) -> Failure {
-    let names = || TOPICS.iter().map(|(name, _)| *name);
+    let names = || TOPICS.iter().map(|(name, _)| *name).chain(Reason::ALL.iter().map(|reason| reason.word()));
     let (message, hint) = match closest_word(topic, names()) {
         Some(suggestion) => {
             (format!("unknown topic '{}'", Printable(topic)), Some(format!("did you mean '{suggestion}'?")))

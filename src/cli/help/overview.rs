@@ -1,4 +1,4 @@
-//! The first page of `mgmt --help`: how to start, and the commands under their headings.
+//! `mgmt --help`: how to start, and the commands under their headings. `mgmt -h` is one screen of it.
 //!
 //! Only the headings are written here. The text of each command comes from its definition in [`CliArgs`].
 
@@ -30,6 +30,18 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
     ("For the shell", &["completions", "man"]),
 ];
 
+/// The three ways to work.
+const WORKFLOWS: [(&str, &str); 3] = [
+    ("mgmt apply SITE --agent", "One server: apply a site, and keep it enforced"),
+    ("mgmt apply SITE --ssh LIST", "A few hosts: apply it once over SSH, with no agent"),
+    ("mgmt deploy SITE", "A fleet (see `mgmt enroll`): canary, then the rest"),
+];
+
+/// The commands that `mgmt -h` lists.
+const DAILY_COMMANDS: [&str; 8] = ["init", "plan", "explain", "status", "events", "pause", "undo", "doctor"];
+
+const SHORT_HELP_NOTES: &str = "\nAll commands: mgmt --help        One command: mgmt COMMAND --help\n";
+
 /// Commands for a new user, in the order in which to try them. None needs root, and none disturbs the service.
 const FIRST_STEPS: [(&str, &str); 5] = [
     ("mgmt demo", "Watch three simulated hosts share and repair files"),
@@ -39,17 +51,15 @@ const FIRST_STEPS: [(&str, &str); 5] = [
     ("mgmt explain file", "Look up the parameters of a resource kind"),
 ];
 
-const KEEP_RUNNING: &str = "To repair drift continuously, use `mgmt run`, or give the graph to the agent as shown by \
-    `mgmt init`. Check the result with `mgmt status`.";
-
 /// The columns at which the descriptions start.
+const WORKFLOW_COLUMN: usize = 30;
 const STEP_COLUMN: usize = 21;
 const COMMAND_COLUMN: usize = 15;
 
 /// Parses a command line, the program name first. A request for help is an error that has this page.
 pub(in crate::cli) fn parse(arguments: &[OsString]) -> Result<CliArgs, clap::Error> {
     let mut matches =
-        match_frequent_command(arguments).map_or_else(|| program().try_get_matches_from(arguments), Ok)?;
+        match_frequent_command(arguments).map_or_else(|| program(arguments).try_get_matches_from(arguments), Ok)?;
     CliArgs::from_arg_matches_mut(&mut matches)
 }
 
@@ -67,24 +77,32 @@ fn match_frequent_command(arguments: &[OsString]) -> Option<clap::ArgMatches> {
     LogArgs::augment_args(Command::new("mgmt").subcommand(command)).try_get_matches_from(arguments).ok()
 }
 
-/// The definition of the command line, with this page as its help.
-fn program() -> Command {
+/// The definition of the command line, with the help page that these arguments would print.
+fn program(arguments: &[OsString]) -> Command {
     let program = CliArgs::command();
-    let (style, width) = (*program.get_styles().get_header(), print::width());
+    let style = *program.get_styles().get_header();
+    let width = print::width();
     let heading = |title: &str| format!("\n{style}{title}:{style:#}\n");
-    let about = program.get_about().map(ToString::to_string).unwrap_or_default();
-    let mut page = print::wrap(&about, width).join("\n") + "\n\n{usage-heading} {usage}\n" + &heading("Start here");
-    page.extend(FIRST_STEPS.map(|(line, purpose)| print::row(line, STEP_COLUMN, purpose, width)));
-    page.push('\n');
-    page.extend(print::wrap(KEEP_RUNNING, width - 2).iter().map(|line| format!("  {line}\n")));
-    for (title, names) in HEADINGS {
-        page += &heading(title);
-        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+    let commands = |names: &[&str]| -> String {
+        let row = |command: &Command| {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            page += &print::row(command.get_name(), COMMAND_COLUMN, &about, width);
-        }
+            print::row(command.get_name(), COMMAND_COLUMN, &about, width)
+        };
+        names.iter().filter_map(|name| program.find_subcommand(name)).map(row).collect()
+    };
+    let about = program.get_about().map(ToString::to_string).unwrap_or_default();
+    let mut page = print::wrap(&about, width).join("\n") + "\n\n{usage-heading} {usage}\n";
+    page += &heading("Three ways to apply a site (a directory with graph.yaml)");
+    page.extend(WORKFLOWS.map(|(line, purpose)| print::row(line, WORKFLOW_COLUMN, purpose, width)));
+    if arguments.iter().all(|argument| argument != "--help") {
+        page += &(heading("Everyday commands") + &commands(&DAILY_COMMANDS) + SHORT_HELP_NOTES);
+    } else {
+        page += &heading("Try it without root");
+        page.extend(FIRST_STEPS.map(|(line, purpose)| print::row(line, STEP_COLUMN, purpose, width)));
+        page.extend(HEADINGS.map(|(title, names)| heading(title) + &commands(names)));
+        page += &(heading("Options") + "{options}{after-help}");
     }
-    program.help_template(page + &heading("Options") + "{options}{after-help}")
+    program.help_template(page)
 }
 
 #[cfg(test)]
@@ -98,7 +116,10 @@ mod tests {
             for rest in ["", "g -vv", "--prefix p --color never -q", "--json", "g -t 0", "--yes", "--help", "--version"]
             {
                 let words: Vec<_> = format!("mgmt {verb} {rest}").split_whitespace().map(OsString::from).collect();
-                assert_eq!(parsed(match_frequent_command(&words)), parsed(program().try_get_matches_from(&words).ok()));
+                assert_eq!(
+                    parsed(match_frequent_command(&words)),
+                    parsed(program(&words).try_get_matches_from(&words).ok())
+                );
             }
         }
     }

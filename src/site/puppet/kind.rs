@@ -54,6 +54,7 @@ resources:
     meta:
       poll: 1800
 ",
+    task_examples: "",
     fields: &[
         field("resource", ParamType::Text, "the name", "The type and the title, as `Type[title]`."),
         field(

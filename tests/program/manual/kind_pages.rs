@@ -177,3 +177,13 @@ fn every_kind_is_described_completely() {
         }
     }
 }
+
+/// `yaml_examples` validates them.
+#[test]
+fn the_most_used_kinds_have_three_to_six_examples() {
+    let pages = generated_pages();
+    for name in ["archive", "cron", "download", "exec", "file", "git", "line", "pkg", "svc", "user"] {
+        let count = pages[&format!("kinds/{name}.md")].matches("```yaml").count();
+        assert!((3..=6).contains(&count), "{name} has {count} examples");
+    }
+}

@@ -33,6 +33,7 @@ static FILE: KindInfo = KindInfo {
     watches: "",
     undo: "",
     example: "",
+    task_examples: "",
     fields: &[
         field("path", ParamType::Path),
         field("content", ParamType::Text),

@@ -62,8 +62,7 @@ files for each extracted file: in the same directory with the same name before t
 `app.js`), or one directory down with two extensions (`__pycache__/views.cpython-311.pyc` for `views.py`). Empty
 directories, sockets, pipes and devices are neither counted nor backed up.
 
-mgmt recognizes its own files by their checksums. In a directory that mgmt 0.3.0 or earlier extracted, it goes by
-timestamps until the next extraction.
+mgmt recognizes its own files by their checksums.
 
 ## Unsafe archives and limits
 
@@ -90,6 +89,7 @@ resources:
     strip: 1
     creates: bin/tool
 ",
+    task_examples: include_str!("../examples/archive.yaml"),
     fields: FIELDS,
     rare_fields: &["drop", "setuid", "force", "bytes_max"],
     build,

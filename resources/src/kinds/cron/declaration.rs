@@ -40,8 +40,7 @@ true`.
 
 As with cron, `cmd` runs under /bin/sh in the user's home directory, with HOME, LOGNAME, USER and SHELL set. PATH
 additionally includes the sbin and /usr/local directories. The job gets the variables in /etc/environment, except on
-lines that start with `export`. Processes that it starts in the background keep running after it exits. A unit that mgmt
-0.3.0 or older wrote does neither until you change its resource.
+lines that start with `export`. Processes that it starts in the background keep running after it exits.
 
 Runs never overlap. `journalctl -u mgmt-NAME` shows the output, and `systemctl list-timers` shows the next run.
 `state: absent` stops the timer and removes both units, but lets a running command finish.
@@ -111,6 +110,7 @@ resources:
     user: backup
     persistent: true
 ",
+    task_examples: include_str!("../examples/cron.yaml"),
     fields: FIELDS,
     rare_fields: &["stdin", "delay", "accuracy", "marker", "crontab_env"],
     build,

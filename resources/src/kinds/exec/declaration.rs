@@ -111,6 +111,7 @@ resources:
     cmd: tar -xf /srv/app.tar -C /opt/app
     creates: /opt/app/bin
 ",
+    task_examples: include_str!("../examples/exec.yaml"),
     fields: FIELDS,
     rare_fields: &[
         "args",

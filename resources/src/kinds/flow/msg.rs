@@ -54,6 +54,7 @@ resources:
     body: the message of the day was changed
     priority: info
 ",
+    task_examples: "",
     fields: &[
         field("body", ParamType::Text, "the name", "The message, at most 48 KiB."),
         field(

@@ -32,6 +32,7 @@ resources:
   - name: all-users-exist
     comment: all users exist from here on
 ",
+    task_examples: "",
     fields: &[
         field("comment", ParamType::Text, "", "A note for readers of the file."),
         field("pass", ParamType::Bool, "false", "Pass a refresh on to the resources that this one notifies."),

@@ -43,6 +43,7 @@ resources:
     cmd: rsync -a source::module /srv/mirror
     after: [\"timer[hourly]\"]
 ",
+    task_examples: "",
     fields: &[field(
         "interval",
         ParamType::Seconds,

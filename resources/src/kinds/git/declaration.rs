@@ -100,6 +100,7 @@ resources:
     ref: v1.4.2
     owner: shop
 ",
+    task_examples: include_str!("../examples/git.yaml"),
     fields: &[
         field(
             "path",

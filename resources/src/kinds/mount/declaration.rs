@@ -84,6 +84,7 @@ resources:
     fstype: ext4
     options: [noatime, nodev]
 ",
+    task_examples: "",
     fields: FIELDS,
     rare_fields: &["dump", "pass", "refresh"],
     build,

@@ -58,6 +58,7 @@ resources:
   - name: openssl
     state: newest
 ",
+    task_examples: "",
     fields: &[
         field(
             "max_age",
@@ -130,6 +131,7 @@ impl Resource for PkgLists {
         ResourceTraits {
             disturbed_by: Disturbance::PackageTools,
             only_supplies_packages: true,
+            configures_packages: true,
             ..ResourceTraits::PROVABLE
         }
     }

@@ -50,7 +50,7 @@ use policy::AptView;
 pub static INFO: KindInfo = KindInfo {
     name: "pkg_source",
     traits: KindTraits { is_reversible: true, private_fields: &["key_url"], ..KindTraits::CAUTIOUS },
-    summary: "adds an apt or dnf repository, with its signing key and pin",
+    summary: "adds an apt repository or a dnf (yum) repository, with its signing key and pin",
     notes: "\
 With apt, manages /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/mgmt-NAME.gpg and
 /etc/apt/preferences.d/zzzz-mgmt-NAME.pref. The key is trusted only for this repository. With dnf, manages
@@ -138,6 +138,7 @@ resources:
   pkg:
   - name: webd
 ",
+    task_examples: "",
     fields: parameters::FIELDS,
     rare_fields: &["trusted", "architectures", "types", "pin", "pin_packages", "options", "provider"],
     build,
@@ -306,6 +307,7 @@ impl Resource for PkgSource {
         ResourceTraits {
             disturbed_by: Disturbance::PackageTools,
             only_supplies_packages: true,
+            configures_packages: true,
             ..ResourceTraits::PROVABLE
         }
     }

@@ -59,6 +59,7 @@ resources:
   - name: all
     autoremove: true
 ",
+    task_examples: "",
     fields: &[
         field(
             "upgrade",

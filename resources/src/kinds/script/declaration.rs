@@ -80,6 +80,7 @@ fn table_entry(ScriptKind { manifest, folder, .. }: &'static ScriptKind) -> Kind
         watches: watches.leak(),
         undo: undo.leak(),
         example: &manifest.example,
+        task_examples: "",
         fields: manifest.parameters.iter().map(table_field).collect::<Vec<_>>().leak(),
         rare_fields: names(|parameter| parameter.is_rare),
         traits: KindTraits {

@@ -112,6 +112,7 @@ resources:
     system: true
     homedir: /nonexistent
 ",
+    task_examples: include_str!("../examples/user.yaml"),
     fields: FIELDS,
     rare_fields: &["gid", "allowduplicateuid", "create_home", "expires"],
     build,

@@ -53,6 +53,7 @@ pub fn sections(info: &KindInfo) -> Vec<KindSection> {
         section(if rare.is_empty() { "Parameters" } else { "Common parameters" }, table(common)),
         section("Rare parameters", table(rare)),
     ];
+    sections.extend(task_examples(info).map(|(heading, graph)| section(heading, vec![KindBlock::Example(graph)])));
     let mut current = section("How it works", Vec::new());
     for text in notes(info) {
         match heading(text) {
@@ -73,6 +74,11 @@ pub fn sections(info: &KindInfo) -> Vec<KindSection> {
 pub fn common_keys() -> Vec<KeyDoc> {
     let keys = format::RESOURCE_KEY_DOCS.into_iter().chain(authoring::RESOURCE_KEY_DOCS);
     keys.filter(|key| key.name != TEMPLATE.name).collect()
+}
+
+/// The heading and the graph of each example of a task.
+fn task_examples(info: &KindInfo) -> impl Iterator<Item = (&'static str, &'static str)> {
+    info.task_examples.split("---\n").filter_map(|example| example.strip_prefix("# ")?.split_once('\n'))
 }
 
 fn parameters(info: &KindInfo) -> impl Iterator<Item = &'static ParamInfo> {

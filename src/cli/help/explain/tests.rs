@@ -53,6 +53,7 @@ fn the_list_names_kinds_and_topics() {
               waiting     values not available yet; `check` and `once`
               secrets     encrypted value files
               tests       site and module tests for `mgmt test`
+              reasons     why a resource waits, is paused or failed
               upgrade     changes to confirm after upgrading mgmt
               deploy      canary, health check and rollback settings
               etcd        using the mesh as an etcd server
@@ -163,11 +164,31 @@ fn texts_are_wrapped_to_the_width() {
             explain(&args, KINDS, width, &mut out).expect("the topic exists");
             let text = String::from_utf8(out).expect("texts are text");
             // Examples are not wrapped.
-            let (before, rest) = text.split_once("\nExample:").unwrap_or((&text, ""));
-            let after = rest.lines().skip_while(|line| line.is_empty() || line.starts_with(' '));
-            let long: Vec<_> = before.lines().chain(after).filter(|line| line.chars().count() > width).collect();
+            let mut parts = text.split("\nExample:");
+            let before = parts.next().unwrap().lines();
+            let after =
+                parts.flat_map(|rest| rest.lines().skip(1).skip_while(|line| line.is_empty() || line.starts_with(' ')));
+            let long: Vec<_> = before.chain(after).filter(|line| line.chars().count() > width).collect();
             assert!(long.is_empty(), "{topic}: {long:?}");
         }
+    }
+}
+
+#[test]
+fn every_reason_is_listed_and_explained() {
+    let list = explain_topic(Some("reasons"), false, 200).unwrap();
+    for reason in Reason::ALL {
+        let doc = reasons::describe(*reason);
+        assert!(list.contains(&format!("\n  {} ", doc.reason)), "{list}");
+        let args = args::ExplainArgs {
+            site: args::KindSiteArgs::default(),
+            topic: Some(doc.reason.to_owned()),
+            output: args::OutputArgs { json: false, format: None },
+        };
+        let mut out = Vec::new();
+        explain(&args, KINDS, 200, &mut out).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        assert!(text.contains(doc.meaning) && text.contains(doc.until), "{text}");
     }
 }
 

@@ -65,6 +65,7 @@ static FILE: KindInfo = KindInfo {
     watches: "",
     undo: "",
     example: "",
+    task_examples: "",
     fields: &[
         field("path", ParamType::Path),
         field("dirname", ParamType::Path),
@@ -89,6 +90,7 @@ static EXEC: KindInfo = KindInfo {
     watches: "",
     undo: "",
     example: "",
+    task_examples: "",
     fields: &[
         field("cmd", ParamType::Text),
         field("args", ParamType::Texts),
@@ -110,6 +112,7 @@ static USER: KindInfo = KindInfo {
     watches: "",
     undo: "",
     example: "",
+    task_examples: "",
     fields: &[],
     rare_fields: &[],
     build: user,

@@ -50,8 +50,8 @@ OK again as soon as a test passes.
 A deploy tests every `wait` at the start and end of its soak (the time a host must stay healthy), and rolls back if any
 fails.
 
-A `kv` resource with `while_healthy` can use a `wait` as its health check, by depending on it. As soon as one test
-fails, mgmt removes the value that the `kv` resource published for this host, without waiting for `timeout`.
+A `kv` resource with `while_healthy` can use a `wait` as its health check, by depending on it. When two tests in a
+row fail, mgmt removes the value that the `kv` resource published for this host, without waiting for `timeout`.
 
 If another resource notifies a `wait`, mgmt waits for the condition, then notifies the resources in the `wait`'s own
 `notify`.",
@@ -68,6 +68,7 @@ resources:
     after:
     - svc[shop]
 ",
+    task_examples: "",
     fields: &[
         field("port", ParamType::Count, "", "A TCP port that must accept connections."),
         field("host", ParamType::Text, "127.0.0.1 or ::1", "With `port`: the name or address to connect to."),

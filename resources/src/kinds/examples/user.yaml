@@ -1,0 +1,34 @@
+# Example: add administrators with SSH keys and sudo
+values:
+  admins:
+  - name: anna
+    key: ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ9Hm0cTEXAMPLEonlyNotARealKeyAtAll000000000 anna@desk
+resources:
+  user:
+  - name: '{{ admin.name }}'
+    for: admin in admins
+    shell: /bin/bash
+    groups: [sudo]               # on Red Hat: wheel
+    authorized_keys: ['{{ admin.key }}']
+    exact_keys: true             # remove any other key
+---
+# Example: add an existing user to a group
+resources:
+  user:
+  - name: www-data
+    groups: [adm]
+    append: true                 # keep the user's other groups
+---
+# Example: create a system account for a service
+resources:
+  user:
+  - name: shop
+    system: true
+    homedir: /var/lib/shop
+    shell: /usr/sbin/nologin
+---
+# Example: remove a user
+resources:
+  user:
+  - name: ben
+    state: absent

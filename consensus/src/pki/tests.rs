@@ -341,9 +341,9 @@ fn messages_for_invalid_tokens() {
         messages.push(wrong.parse::<JoinToken>().unwrap_err().to_string());
     }
     expect![[r#"
-        not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on a member
-        not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on a member
-        not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on a member
+        not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on an admin
+        not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on an admin
+        not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on an admin
         this mgmt reads only tokens that begin with mgmt1_. Install the version that created the token
         the token has 100 characters instead of 156. Copy all of it and nothing else
         the token has 157 characters instead of 156. Copy all of it and nothing else

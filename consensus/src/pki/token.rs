@@ -58,7 +58,7 @@ pub struct JoinToken {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
     /// Not a token at all.
-    #[error("not a join token: tokens begin with {PREFIX}_. Create one with `mgmt token create` on a member")]
+    #[error("not a join token: tokens begin with {PREFIX}_. Create one with `mgmt token create` on an admin")]
     NotAToken,
     /// A token in another version of the format.
     #[error("this mgmt reads only tokens that begin with {PREFIX}_. Install the version that created the token")]

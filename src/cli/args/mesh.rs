@@ -20,7 +20,7 @@ pub struct MeshArgs {
     /// Listen for other hosts on ADDRESS [default: loopback, any port; with --seeds all addresses, port 6468]
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<String>,
-    /// Join with TOKEN (create one with `mgmt token create` on a member)
+    /// Join with TOKEN (create one with `mgmt token create` on an admin)
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     pub token: Option<String>,
     /// Read the token from FILE; with --expect, the bootstrap hosts' shared secret
@@ -139,7 +139,7 @@ pub struct DoctorArgs {
 
 /// `mgmt join`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Create the token with `mgmt token create` on a member. A running agent joins \
+#[command(after_help = "Create the token with `mgmt token create` on an admin. A running agent joins \
     immediately. Otherwise, the state directory is prepared, and the next `mgmt run` starts as a member.\n\n\
     An existing member is promoted if the token has a higher role. Any other previous membership is moved \
     aside once the token is verified: collected resources stay active, but the old mesh's keys are not carried \

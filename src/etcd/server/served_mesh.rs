@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// Why a founder refuses calls, and the remedies.
 const ALONE: &str = "this host is the only member of a mesh that it created. To rejoin an earlier mesh, run `mgmt \
-    token create --replace` on a member, then `mgmt join` here. To serve the new mesh, add a second host, or set \
+    token create --replace` on an admin, then `mgmt join` here. To serve the new mesh, add a second host, or set \
     etcd.single_host or --etcd-single-host";
 const FORMAT: u32 = 1;
 

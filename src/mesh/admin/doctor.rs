@@ -304,15 +304,15 @@ pub async fn check_token(address: SocketAddr, token: &JoinToken, member: &str) -
     match token_rejection(address, token, member).await {
         Ok((RejectionKind::Level, _)) => Finding::good("token", format!("{member} accepts the token")),
         Ok((RejectionKind::Expired, _)) => {
-            Finding::bad("token", "the token has expired", "create a new token on a member: mgmt token create")
+            Finding::bad("token", "the token has expired", "create a new token on an admin: mgmt token create")
         }
         Ok((RejectionKind::UsedUp, _)) => {
-            Finding::bad("token", "the token has no uses left", "create a new token on a member: mgmt token create")
+            Finding::bad("token", "the token has no uses left", "create a new token on an admin: mgmt token create")
         }
         Ok((RejectionKind::NoToken, _)) => Finding::bad(
             "token",
             "the token was revoked, or expired long ago",
-            "create a new token on a member: mgmt token create",
+            "create a new token on an admin: mgmt token create",
         ),
         Ok((RejectionKind::Signature, _)) => {
             Finding::bad("token", "the token was altered", "copy the token again from its source")

@@ -44,7 +44,7 @@ const REJOIN_ADVICE: &str =
 
 /// Why a host that knows the bootstrap secret cannot join.
 const NOT_A_SEED: &str = "this host is not one of the seeds, and they created the mesh without --admit-for. Run \
-    `mgmt token create` on a member, and then `mgmt join --seeds ADDRESS TOKEN` here";
+    `mgmt token create` on an admin, and then `mgmt join --seeds ADDRESS TOKEN` here";
 
 /// A started member, and its announcement to other hosts on this machine.
 pub(crate) struct StartedMember {

@@ -267,7 +267,7 @@ fn decide_seed_join(facts: &StartFacts) -> StartDecision {
                  different --hostname",
             ),
             None => usage_error(
-                "--seeds needs a token: use --token or --token-file (create one with `mgmt token create` on a member). \
+                "--seeds needs a token: use --token or --token-file (create one with `mgmt token create` on an admin). \
                  To bootstrap a new mesh, add --expect N",
             ),
         },

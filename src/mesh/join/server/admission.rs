@@ -68,7 +68,7 @@ pub fn decide_admission(
     let Some((_, token)) = keyspace.tokens().find(|(name, _)| *name == request.token) else {
         let why = format!(
             "there is no token {id}: it was revoked, or expired long ago; create a new token with `mgmt token create` \
-             on a member"
+             on an admin"
         );
         return Err((RejectionKind::NoToken, why));
     };
@@ -98,6 +98,10 @@ pub fn decide_admission(
         Some(member) => return Ok(AdmissionDecision::AlreadyMember { host, role: member.role }),
         None if keyspace.host_of(peer).is_some() => {
             return Err((RejectionKind::HostTaken, other_name_message(&host)));
+        }
+        // A reinstalled seed presents the spent bootstrap token, and an ordinary new token would not admit it either.
+        None if keyspace.peer(&host).is_some() && !replace => {
+            usable.map_err(|(kind, why)| (kind, format!("{why}. However, {}", name_taken_message(&host))))?;
         }
         None => usable?,
     }
@@ -129,7 +133,7 @@ fn check_token(
     if let Some(only_host) = token.host.as_ref().filter(|only_host| *only_host != host) {
         let why = format!(
             "token {id} is for host {only_host}, not for {host}: run with `--hostname {only_host}`, or create a new \
-             token with `mgmt token create --host {host}` on a member"
+             token with `mgmt token create --host {host}` on an admin"
         );
         return Err((RejectionKind::OtherHost, why));
     }
@@ -144,7 +148,7 @@ fn check_token(
         return Err((RejectionKind::Expired, expired_message(id)));
     }
     if !token_is_used && token.uses.is_some_and(|uses| token.used >= uses) {
-        let why = format!("token {id} has no uses left: create a new token with `mgmt token create` on a member");
+        let why = format!("token {id} has no uses left: create a new token with `mgmt token create` on an admin");
         return Err((RejectionKind::UsedUp, why));
     }
     Ok(())
@@ -219,13 +223,14 @@ fn check_cluster(own_cluster: ClusterId, other_cluster: ClusterId, subject: &str
 }
 
 fn expired_message(id: &str) -> String {
-    format!("token {id} has expired: create a new token with `mgmt token create` on a member")
+    format!("token {id} has expired: create a new token with `mgmt token create` on an admin")
 }
 
 fn name_taken_message(host: &HostName) -> String {
     format!(
         "the name {host} belongs to another peer of this mesh: choose another name with `--hostname`. If you \
-         reinstalled this host, use a token from `mgmt token create --replace {host}`"
+         reinstalled this host, use a token from `mgmt token create --replace {host} --role ROLE`, with the role that \
+         `mgmt members` shows for it"
     )
 }
 

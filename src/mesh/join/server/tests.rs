@@ -261,6 +261,8 @@ async fn every_refusal_has_its_own_message() {
     let used_up = mesh.token(|_| {}).await;
     mesh.join(&used_up, "web1", 7, &KeyPair::generate().unwrap()).await.unwrap();
     messages.push(mesh.refusal(&used_up, "web2", 8).await);
+    let reinstalled = mesh.refusal(&used_up, "web1", 8).await;
+    assert!(reinstalled.contains("no uses left") && reinstalled.contains("--replace web1 --role"), "{reinstalled}");
     let unlimited = mesh.token(|token| token.uses = None).await;
     messages.push(mesh.refusal(&unlimited, "web1", 8).await);
     messages.push(mesh.refusal(&unlimited, "web1", 7).await);
@@ -276,15 +278,15 @@ async fn every_refusal_has_its_own_message() {
     let replacing = mesh.token(|token| token.replace = true).await;
     messages.push(mesh.refusal(&replacing, "founder", 9).await);
     expect![[r#"
-        there is no token ID: it was revoked, or expired long ago; create a new token with `mgmt token create` on a member
-        token ID is for host web1, not for web2: run with `--hostname web1`, or create a new token with `mgmt token create --host web2` on a member
-        token ID has no uses left: create a new token with `mgmt token create` on a member
-        the name web1 belongs to another peer of this mesh: choose another name with `--hostname`. If you reinstalled this host, use a token from `mgmt token create --replace web1`
+        there is no token ID: it was revoked, or expired long ago; create a new token with `mgmt token create` on an admin
+        token ID is for host web1, not for web2: run with `--hostname web1`, or create a new token with `mgmt token create --host web2` on an admin
+        token ID has no uses left: create a new token with `mgmt token create` on an admin
+        the name web1 belongs to another peer of this mesh: choose another name with `--hostname`. If you reinstalled this host, use a token from `mgmt token create --replace web1 --role ROLE`, with the role that `mgmt members` shows for it
         peer 00000000000000000000000000000007 of web1 is a member with another key: run `mgmt cluster remove web1` first
         this peer is a member under another name, not web2: start web2 with another state directory
         "web_2" is not a valid host name: use 1 to 253 of a-z, 0-9, '.' and '-', beginning with a letter or digit
-        token ID has expired: create a new token with `mgmt token create` on a member
-        there is no token ID: it was revoked, or expired long ago; create a new token with `mgmt token create` on a member
+        token ID has expired: create a new token with `mgmt token create` on an admin
+        there is no token ID: it was revoked, or expired long ago; create a new token with `mgmt token create` on an admin
         founder is the last admin of this mesh: make another host an admin first, or use a `--role admin` token"#]].assert_eq(&messages.join("\n"));
 }
 

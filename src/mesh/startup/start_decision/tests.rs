@@ -173,8 +173,8 @@ fn decisions_with_seeds() {
     ]);
     expect![[r#"
         a token: join cluster 1 at a:6468
-        an invalid token: exit 64: not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on a member
-        no token: exit 64: --seeds needs a token: use --token or --token-file (create one with `mgmt token create` on a member). To bootstrap a new mesh, add --expect N
+        an invalid token: exit 64: not a join token: tokens begin with mgmt1_. Create one with `mgmt token create` on an admin
+        no token: exit 64: --seeds needs a token: use --token or --token-file (create one with `mgmt token create` on an admin). To bootstrap a new mesh, add --expect N
         no token, a port of this user: join a with its token
         no token, another port: exit 64: --seeds needs a token, because none of this user's agents listens at that address. Agents on the same machine find each other automatically: omit --seeds and --tmp-prefix, and give each a different --hostname
         a token alone: exit 64: --token needs --seeds: the address of a member of that mesh

@@ -88,8 +88,8 @@ as `after: [\"pkg[sudo]\"]`.
 ## Downloading ahead
 
 With apt, mgmt downloads the packages of later modules while earlier ones install. The files wait in /var/cache/apt,
-and unused ones are deleted when the run ends. If a download fails or space is short, the installation fetches its
-packages as usual.
+and unused ones are deleted when the run ends or, after a crash, at the next installation. If a download fails or space
+is short, the installation fetches its packages as usual.
 
 Nothing is downloaded ahead in a plan, with `noop`, for a paused resource or outside its window. A package also waits
 for every earlier resource that configures apt, and for an `exec` in its `after`, which may add a repository.

@@ -50,3 +50,9 @@ is "$(downloads /run/early)" 'first flaky helper last second shared'
 is "$(downloads /run/requests)" 'configured first flaky flaky helper last scripted second shared'
 is "$(version first second flaky last scripted configured dry paused closed)" '1 1 1 1 1 1'
 is "$(find /var/cache/apt -name 'mgmt-*')" ''
+
+# The next installation deletes the downloads of a killed run.
+mkdir -p /var/cache/apt/mgmt-download-killed/files
+graph 'pkg: [{name: dry}]'
+apply
+is "$(find /var/cache/apt -name 'mgmt-*')" ''

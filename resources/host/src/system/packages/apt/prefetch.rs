@@ -93,8 +93,14 @@ impl Prefetcher {
         self.installation.subscribe().wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// Moves the files for these packages into apt's cache, after waiting for a download that is in progress.
+    /// Moves the files for these packages into apt's cache, after waiting for a download that is in progress. The first
+    /// transaction also cleans up after earlier processes.
     pub(super) async fn hand_over(&self, packages: &[&str]) {
+        if self.installation.borrow().is_none()
+            && let Err(fault) = remove_abandoned_downloads().await
+        {
+            tracing::debug!("{fault}");
+        }
         let is_needed = |batch: &Arc<DownloadBatch>| batch.packages.iter().any(|name| packages.contains(&&**name));
         for batch in self.batches().into_iter().filter(is_needed) {
             if std::mem::take(&mut *batch.is_complete.lock().await)
@@ -150,7 +156,6 @@ impl DownloadBatch {
     /// Creates the directory on the file system of apt's cache, with a copy of dpkg's database.
     fn create(packages: Vec<String>, archives: &Path, status: &File) -> io::Result<Self> {
         let parent = archives.parent().ok_or(io::ErrorKind::NotFound)?;
-        remove_abandoned_directories(parent)?;
         let directory = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(parent)?;
         let lock = File::open(directory.path())?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
@@ -249,9 +254,14 @@ fn require_space(bytes: u64, stored_bytes: u64, directory: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Removes the directories of processes that were killed.
-fn remove_abandoned_directories(parent: &Path) -> io::Result<()> {
-    for path in paths_in(parent)? {
+/// Removes the downloads of processes that were killed.
+async fn remove_abandoned_downloads() -> Result<(), Fault> {
+    let archives = archives_directory().await?;
+    remove_unlocked_directories(&archives).map_err(|error| Fault::path("clean up beside", &archives, error))
+}
+
+fn remove_unlocked_directories(archives: &Path) -> io::Result<()> {
+    for path in paths_in(archives.parent().unwrap_or(archives))? {
         if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIRECTORY_PREFIX))
             && let Ok(directory) = File::open(&path)
             && flock(&directory, FlockOperation::NonBlockingLockExclusive).is_ok()

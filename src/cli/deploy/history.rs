@@ -208,7 +208,11 @@ pub(super) fn diff(
     let (new, old) = both_lists(&session, &manifest, from)?;
     let before = old.as_ref().map(|old| sensitive_lines(&session, old)).transpose()?.unwrap_or_default();
     let after = sensitive_lines(&session, &new)?;
-    for (path, mark) in new.changes_from(old.as_ref()) {
+    let changes = new.changes_from(old.as_ref());
+    if changes.is_empty() {
+        tracing::warn!("no file differs from version {from}. To compare with another version, add --from NUMBER");
+    }
+    for (path, mark) in changes {
         let content = |list: Option<&BundleList>| match list.and_then(|list| list.entries.get(path)) {
             Some(BundleEntry::File { hash, size, .. }) => read_content(&session, *hash, *size).map(Some),
             Some(BundleEntry::Link(target)) => Ok(Some(format!("a link to {target}\n").into_bytes())),

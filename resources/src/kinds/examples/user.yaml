@@ -8,9 +8,20 @@ resources:
   - name: '{{ admin.name }}'
     for: admin in admins
     shell: /bin/bash
-    groups: [sudo]               # on Red Hat: wheel
+    groups: [admins]
     authorized_keys: ['{{ admin.key }}']
     exact_keys: true             # remove any other key
+  group:
+  - name: admins
+  pkg:
+  - name: sudo
+  file:
+  - path: /etc/sudoers.d/admins  # the accounts have no password to ask for
+    content: |
+      %admins ALL=(ALL) NOPASSWD: ALL
+    mode: '0440'
+    check: visudo -cf %
+    after: ['pkg[sudo]']
 ---
 # Example: add an existing user to a group
 resources:

@@ -95,8 +95,10 @@ fn reason_of_same_name(topic: Option<&str>, width: usize) -> String {
 
 /// The error for an unknown topic.
 fn unknown_topic(topic: &str, kinds: &[&'static KindInfo]) -> Failure {
-    let names = || TOPICS.iter().map(|(name, _)| *name).chain(Reason::ALL.iter().map(|reason| reason.word()));
-    let (message, hint) = match closest_word(topic, names()) {
+    let is_kind = |word: &str| kinds.iter().any(|info| info.name == word);
+    let reasons = Reason::ALL.iter().map(|reason| reason.word()).filter(|word| !is_kind(word));
+    let names = TOPICS.iter().map(|(name, _)| *name).chain(reasons);
+    let (message, hint) = match closest_word(topic, names) {
         Some(suggestion) => {
             (format!("unknown topic '{}'", Printable(topic)), Some(format!("did you mean '{suggestion}'?")))
         }

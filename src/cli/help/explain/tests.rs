@@ -99,6 +99,21 @@ fn a_kind_is_explained_from_its_table() {
             Every resource also has: name, names, meta, after,
             order_after, notify, hosts, sensitive, for, when (mgmt
             explain graph).
+
+            In the status, this word is also a reason:
+
+            noop: a resource is not repaired because `noop` is set, so
+            drift is only reported.
+
+              Group               Paused
+              Lasts until         you remove `noop`
+              Dependents          run
+              Notifications       dropped
+              mgmt apply          exits with 0
+              status --check      WARNING
+              Verification        passes
+
+            All reasons:  mgmt explain reasons
         "#]],
     );
 }

@@ -5,6 +5,9 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::dyn_resource::{AnyResource, PendingRepair};
 use crate::id::Id;
@@ -13,6 +16,9 @@ use crate::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Drift, Fault, ResourceWatch, Signal,
     WatchTask,
 };
+
+/// The longest time for which questions may share one observation of the system.
+const SHARING_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// The moment at which a gate is asked.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +37,24 @@ pub struct GateQuestion<'a> {
     pub context: &'a CheckContext,
     /// A closed gate calls [`Signal::reopen`] when it opens. `None` in a plan, which waits for nothing.
     pub signal: Option<&'a Signal>,
+    /// When the check ended, if the question is about its result.
+    checked_at: Option<Instant>,
+}
+
+impl GateQuestion<'_> {
+    /// How old an observation of the system may be, if another question made it.
+    ///
+    /// It must be newer than whatever led to this question: the event, or the end of the check. Then it shows everything
+    /// that could explain them.
+    pub fn observation_age_max(&self) -> Duration {
+        let cause_age = match self.stage {
+            Stage::BeforeCheck => self.context.event_age.unwrap_or(Duration::MAX),
+            Stage::AfterFailedCheck | Stage::BeforeChange(_) => {
+                self.checked_at.map_or(Duration::ZERO, |at| at.elapsed())
+            }
+        };
+        cause_age.min(SHARING_TIME_MAX)
+    }
 }
 
 pub enum GateAnswer {
@@ -109,6 +133,20 @@ pub struct GatedResource {
 
 type AnyResult = Result<CheckResult<Box<dyn PendingRepair>>, Fault>;
 
+/// A result that the gates have not seen yet.
+pub(crate) struct UnfinishedCheck {
+    context: CheckContext,
+    result: AnyResult,
+    /// `None` if a gate prevented the check.
+    ended_at: Option<Instant>,
+}
+
+impl UnfinishedCheck {
+    pub(crate) fn has_drift(&self) -> bool {
+        matches!(self.result, Ok(CheckResult::Drifted(_)))
+    }
+}
+
 impl GatedResource {
     /// Arms the watch of the resource, and returns it with the tasks of the gates.
     pub(crate) fn watch(&self, signal: &Signal) -> Result<(ResourceWatch, Vec<WatchTask>), Fault> {
@@ -126,25 +164,45 @@ impl GatedResource {
 
     /// Checks the resource if its gates allow that. A drift that may be repaired has passed them too.
     pub async fn check(&self, context: CheckContext, usage: CheckUse, signal: Option<&Signal>) -> AnyResult {
-        let context = &context;
-        let placeholder_reason = self.resource.traits().placeholder_reason;
-        if placeholder_reason.is_none() {
-            let ask = |gate: &dyn Gate| gate.ask(&self.question(Stage::BeforeCheck, context, signal));
-            if let Some(deferral) = self.first_closed(ask).await? {
-                return Ok(CheckResult::Deferred(deferral));
+        let check = self.begin_check(context, signal).await;
+        self.finish_check(check, usage, signal).await
+    }
+
+    /// The first half of [`check`](Self::check), up to the resource's own result.
+    pub(crate) async fn begin_check(&self, context: CheckContext, signal: Option<&Signal>) -> UnfinishedCheck {
+        if self.resource.traits().placeholder_reason.is_none() {
+            let ask = |gate: &dyn Gate| gate.ask(&self.question(Stage::BeforeCheck, &context, signal));
+            if let Some(closed) = self.first_closed(ask).await.transpose() {
+                return UnfinishedCheck { context, result: closed.map(CheckResult::Deferred), ended_at: None };
             }
         }
-        let mut result = Arc::clone(&self.resource).check(context.clone()).await;
+        let result = Arc::clone(&self.resource).check(context.clone()).await;
+        UnfinishedCheck { context, result, ended_at: Some(Instant::now()) }
+    }
+
+    /// The second half, in which the gates see the result.
+    pub(crate) async fn finish_check(
+        &self,
+        check: UnfinishedCheck,
+        usage: CheckUse,
+        signal: Option<&Signal>,
+    ) -> AnyResult {
+        let UnfinishedCheck { context, mut result, ended_at: checked_at } = check;
+        if checked_at.is_none() {
+            return result;
+        }
+        let context = &context;
+        let placeholder_reason = self.resource.traits().placeholder_reason;
+        let ask = |gate: &dyn Gate, stage: Stage<'_>| {
+            gate.ask(&GateQuestion { checked_at, ..self.question(stage, context, signal) })
+        };
         let deferral = match &mut result {
             Ok(CheckResult::Converged) if usage.is_trusted => self.note_success().await.map(|()| None)?,
             Ok(CheckResult::Drifted(drift)) if usage.may_change => {
-                self.first_closed(move |gate| {
-                    gate.ask(&self.question(Stage::BeforeChange(Some(&**drift)), context, signal))
-                })
-                .await?
+                self.first_closed(move |gate| ask(gate, Stage::BeforeChange(Some(&**drift)))).await?
             }
             Err(_) if placeholder_reason.is_none() => {
-                self.first_closed(|gate| gate.ask(&self.question(Stage::AfterFailedCheck, context, signal))).await?
+                self.first_closed(|gate| ask(gate, Stage::AfterFailedCheck)).await?
             }
             _ => None,
         };
@@ -192,7 +250,7 @@ impl GatedResource {
         context: &'a CheckContext,
         signal: Option<&'a Signal>,
     ) -> GateQuestion<'a> {
-        GateQuestion { id: &self.id, stage, context, signal }
+        GateQuestion { id: &self.id, stage, context, signal, checked_at: None }
     }
 
     async fn first_closed(&self, ask: impl Fn(&dyn Gate) -> GateAnswer) -> Result<Option<Deferral>, Fault> {

@@ -393,9 +393,10 @@ impl Engine {
 
     /// Like [`stop`](Self::stop), for a process that is about to end. Resources and passive watches are never dropped,
     /// because the kernel frees them faster.
-    pub fn stop_before_exit(self) {
+    pub fn stop_before_exit(self: Arc<Self>) {
         let mut core = self.shared.lock();
         core.stopped = true;
+        core.prefetch = None;
         core.slots.iter().flat_map(|slot| &slot.watch).flat_map(|watch| &watch.tasks).for_each(AbortHandle::abort);
         drop(core);
         self.end_threads();

@@ -6,14 +6,24 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::resource::{
     Applied, ApplyContext, BoxedFuture, CheckContext, Fault, PlannedEffects, Purpose, Signal, StopSignal, Urgency,
 };
 use crate::runner::job::{ActionJob, ActionResult};
 use crate::schedule::{ActionKind, ScheduledAction};
 
+/// The result of an action's future.
+pub(super) enum ActionStep {
+    Done(ActionResult),
+    /// A check found drift, and this future takes the drift through the gates. A worker runs these futures together at
+    /// the end of its batch, so that they share the gates' system calls.
+    AtGates(BoxedFuture<ActionStep>),
+}
+
 /// Creates the future that runs a job.
-pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<ActionResult> {
+pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<ActionStep> {
     let ActionJob { action, resource, repair, stop, lease, timeout } = job;
     let ScheduledAction { cause, fence, is_unfinished, rank, reverted_drift_age, follows_update, .. } = action;
     let context = move || ApplyContext {
@@ -42,30 +52,62 @@ pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<Actio
                 watch_epoch: action.watch_epoch,
             };
             Box::pin(async move {
-                let check = pin!(resource.check(context, action.usage, Some(&signal)));
-                ActionResult::Checked(run_or_drop(check, timeout).await)
+                let limit = timeout.map(CheckTimeLimit::from_now);
+                let checked = |result| ActionStep::Done(ActionResult::Checked(result));
+                let check = match run_or_drop(pin!(resource.begin_check(context, Some(&signal))), limit).await {
+                    Ok(check) => check,
+                    Err(fault) => return checked(Err(fault)),
+                };
+                let has_drift = check.has_drift();
+                let rest = async move {
+                    let result = pin!(resource.finish_check(check, action.usage, Some(&signal)));
+                    checked(run_or_drop(result, limit).await.flatten())
+                };
+                if has_drift { ActionStep::AtGates(Box::pin(rest)) } else { rest.await }
             })
         }
         ActionKind::Apply => {
             let repair = repair.expect("only a check that found a drift leads to a repair");
             Box::pin(async move {
-                ActionResult::Applied(run_or_stop(|context| resource.apply(repair, context), context(), timeout).await)
+                let result = run_or_stop(|context| resource.apply(repair, context), context(), timeout).await;
+                ActionStep::Done(ActionResult::Applied(result))
             })
         }
         ActionKind::Refresh => Box::pin(async move {
-            ActionResult::Refreshed(run_or_stop(|context| resource.refresh(context, &signal), context(), timeout).await)
+            let result = run_or_stop(|context| resource.refresh(context, &signal), context(), timeout).await;
+            ActionStep::Done(ActionResult::Refreshed(result))
         }),
     }
 }
 
-/// Runs a check with a time limit. It may be dropped at any await.
-async fn run_or_drop<T>(check: impl Future<Output = Result<T, Fault>>, timeout: Option<Duration>) -> Result<T, Fault> {
-    match timeout {
-        None => check.await,
-        Some(timeout) => {
-            tokio::time::timeout(timeout, check).await.unwrap_or_else(|_| Err(timeout_fault("check", timeout)))
+/// Runs all remaining steps of an action.
+pub(super) async fn run_to_end(mut future: PanicCatcher<ActionStep>) -> Result<ActionResult, Fault> {
+    loop {
+        match future.await? {
+            ActionStep::Done(result) => return Ok(result),
+            ActionStep::AtGates(rest) => future = PanicCatcher(rest),
         }
     }
+}
+
+/// `meta.timeout`, which covers both halves of a check.
+#[derive(Clone, Copy)]
+struct CheckTimeLimit {
+    timeout: Duration,
+    start: Instant,
+}
+
+impl CheckTimeLimit {
+    fn from_now(timeout: Duration) -> Self {
+        Self { timeout, start: Instant::now() }
+    }
+}
+
+/// Runs a part of a check with a time limit. It may be dropped at any await.
+async fn run_or_drop<T>(check: impl Future<Output = T>, limit: Option<CheckTimeLimit>) -> Result<T, Fault> {
+    let Some(CheckTimeLimit { timeout, start }) = limit else { return Ok(check.await) };
+    let time_left = timeout.saturating_sub(start.elapsed());
+    tokio::time::timeout(time_left, check).await.map_err(|_| timeout_fault("check", timeout))
 }
 
 /// Runs an apply or refresh with a time limit. It is never dropped: when its time is up, it is asked to stop and
@@ -77,7 +119,7 @@ async fn run_or_stop<F: Future<Output = Result<Applied, Fault>>>(
 ) -> Result<Applied, Fault> {
     let Some(timeout) = timeout else { return apply(context).await };
     let (sender, own_stop) = StopSignal::new();
-    let deadline = tokio::time::Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     let stop = std::mem::replace(&mut context.stop, own_stop);
     let mut apply = pin!(apply(ApplyContext { deadline: Some(deadline), ..context }));
     let forward_stop = async {

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use crate::graph::meta::Semaphore;
 use crate::id::Id;
-use crate::resource::{Fault, ResourceWatch, Signal, SignalReceiver, Urgency, VertexTicket};
+use crate::resource::{BoxedFuture, Fault, ResourceWatch, Signal, SignalReceiver, Urgency, VertexTicket};
 use crate::runner::EngineShared;
-use crate::runner::action_future::{PanicCatcher, action_future, panic_fault};
+use crate::runner::action_future::{ActionStep, PanicCatcher, action_future, panic_fault, run_to_end};
 use crate::runner::core::{ActiveWatch, EngineCore};
 use crate::runner::job::{ActionJob, ActionResult, SemaphoreTask};
 use crate::runner::parked::ParkingPlace;
@@ -61,15 +61,25 @@ impl EngineShared {
     ) -> usize {
         let start = self.clock.now();
         let mut count = 0;
+        let mut at_gates = Vec::new();
         let mut unstarted = jobs.drain(..);
         for job in unstarted.by_ref() {
             let ticket = job.action.ticket;
-            if let Some(result) = self.start_action(job) {
-                results.push((ticket, result));
+            match self.start_action(job) {
+                Some(ActionStep::Done(result)) => results.push((ticket, result)),
+                Some(ActionStep::AtGates(rest)) => at_gates.push((ticket, rest)),
+                None => {}
             }
             count += 1;
             if self.clock.now().since(start) >= BATCH_TIME {
                 break;
+            }
+        }
+        for (ticket, rest) in at_gates {
+            match self.poll_action(ticket, ActionKind::Check, rest) {
+                Some(ActionStep::Done(result)) => results.push((ticket, result)),
+                Some(ActionStep::AtGates(_)) => unreachable!("a drift passes the gates once"),
+                None => {}
             }
         }
         let unstarted: Vec<ActionJob> = unstarted.collect();
@@ -165,14 +175,14 @@ impl EngineShared {
         }
     }
 
-    /// Starts an action and polls it once. If it is not done then, it continues as a task, which reports the result.
-    fn start_action(self: &Arc<Self>, job: ActionJob) -> Option<ActionResult> {
+    /// Starts an action and polls it once.
+    fn start_action(self: &Arc<Self>, job: ActionJob) -> Option<ActionStep> {
         let ticket = job.action.ticket;
         let signal = Signal::new(Arc::<Self>::clone(self), ticket);
         if job.action.arm_watch
             && let Err(fault) = self.arm_watch(&job, &signal)
         {
-            return Some(ActionResult::NotArmed(fault));
+            return Some(ActionStep::Done(ActionResult::NotArmed(fault)));
         }
         if let Some(refreshes) = &job.action.pending_refreshes {
             self.persist_refreshes(refreshes, true);
@@ -181,15 +191,25 @@ impl EngineShared {
         if kind == ActionKind::Apply && job.resource.resource.traits().installs_package {
             self.start_prefetching();
         }
-        let mut future = match catch_unwind(AssertUnwindSafe(|| action_future(job, signal))) {
-            Ok(future) => PanicCatcher(future),
-            Err(panic) => return Some(ActionResult::failed(kind, panic_fault(&*panic))),
-        };
+        match catch_unwind(AssertUnwindSafe(|| action_future(job, signal))) {
+            Ok(future) => self.poll_action(ticket, kind, future),
+            Err(panic) => Some(ActionStep::Done(ActionResult::failed(kind, panic_fault(&*panic)))),
+        }
+    }
+
+    /// Polls the future of an action once. If it is not done then, it continues as a task, which reports the result.
+    fn poll_action(
+        self: &Arc<Self>,
+        ticket: VertexTicket,
+        kind: ActionKind,
+        future: BoxedFuture<ActionStep>,
+    ) -> Option<ActionStep> {
+        let mut future = PanicCatcher(future);
         // Most checks end at once. One that does not needs a task right away, to notice that it is cancelled.
         let place = (kind != ActionKind::Check).then(|| ParkingPlace::new(self.runtime.clone()));
         let waker = place.clone().map(Waker::from);
         match Pin::new(&mut future).poll(&mut Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()))) {
-            Poll::Ready(result) => Some(result.unwrap_or_else(|fault| ActionResult::failed(kind, fault))),
+            Poll::Ready(step) => Some(step.unwrap_or_else(|fault| ActionStep::Done(ActionResult::failed(kind, fault)))),
             Poll::Pending => {
                 let shared = Arc::clone(self);
                 let stop = {
@@ -206,7 +226,7 @@ impl EngineShared {
                     };
                     let result = tokio::select! {
                         biased;
-                        result = future => result.unwrap_or_else(|fault| ActionResult::failed(kind, fault)),
+                        result = run_to_end(future) => result.unwrap_or_else(|fault| ActionResult::failed(kind, fault)),
                         // A check may be dropped at any await.
                         () = cancelled => ActionResult::failed(kind, Fault::new("cancelled")),
                     };

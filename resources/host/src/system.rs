@@ -10,6 +10,7 @@ pub mod hex;
 pub mod host_names;
 pub mod keeper;
 pub mod lines;
+pub(crate) mod observation;
 pub mod packages;
 pub mod paths;
 pub mod process;

@@ -250,6 +250,7 @@ pub(crate) struct FileResource {
     flags: SharedFlags,
     /// Only for a purge.
     removal_owner: Option<Arc<RemovalOwner>>,
+    configures_packages: bool,
 }
 
 /// What a resource remembers between checks.
@@ -346,7 +347,8 @@ impl FileResource {
     fn new(desired: FileSpec, context: &BuildContext<'_>) -> Self {
         let host = HostRef(Arc::clone(context.host));
         let removal_owner = desired.purge.then(|| Arc::new(context.removal_owner("file")));
-        Self { removal_owner, desired: Arc::new(desired), host, flags: SharedFlags::default() }
+        let configures_packages = is_package_configuration(&desired.path);
+        Self { removal_owner, configures_packages, desired: Arc::new(desired), host, flags: SharedFlags::default() }
     }
 }
 
@@ -365,7 +367,7 @@ impl Resource for FileResource {
     fn traits(&self) -> ResourceTraits {
         ResourceTraits {
             only_writes_files: true,
-            configures_packages: is_package_configuration(&self.desired.path),
+            configures_packages: self.configures_packages,
             ..ResourceTraits::PROVABLE
         }
     }

@@ -53,11 +53,7 @@ impl Agent {
         let Self { engine, control, socket, settings, mut signals, operator, upkeep, .. } = self;
         self.host.watches.stop_before_exit();
         drop((socket, control, operator, upkeep));
-        match Arc::try_unwrap(engine) {
-            Ok(engine) => tokio::task::block_in_place(|| engine.stop_before_exit()),
-            // A control connection still holds a reference for a moment. Dropping the last one stops the engine too.
-            Err(engine) => engine.flush(),
-        }
+        tokio::task::block_in_place(|| engine.stop_before_exit());
         wait_for_children(&mut signals).await;
         records.close(!self.converged_at_end);
         let restart = match &settings.service {

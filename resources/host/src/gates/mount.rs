@@ -12,8 +12,6 @@ use mgmt_engine::resource::{Cause, Fault, PlannedEffect};
 use crate::services::HostRef;
 use crate::system::paths::RealPaths;
 
-/// Thousands of checks in a row share one look at the mounts for this long.
-const LOOK_REUSE_TIME: Duration = Duration::from_millis(1);
 /// Only resources without a watch on their path depend on it, and edits of the table.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An editor may empty the table for a moment.
@@ -84,11 +82,7 @@ impl MountGate {
     }
 
     fn missing_point(&self, question: &GateQuestion<'_>) -> Option<PathBuf> {
-        // The last look must be newer than the event, because an unmount may have caused that event.
-        let age_max = match question.stage {
-            Stage::BeforeCheck => question.context.event_age.map_or(LOOK_REUSE_TIME, |age| age.min(LOOK_REUSE_TIME)),
-            Stage::AfterFailedCheck | Stage::BeforeChange(_) => Duration::ZERO,
-        };
+        let age_max = question.observation_age_max();
         let mut real = RealPaths::default();
         self.host.safety.mounts.missing_above(|| self.directories_of(question.stage), age_max).into_iter().find(
             |point| {

@@ -18,7 +18,9 @@ impl Gate for ProgramGate {
     fn ask(&self, question: &GateQuestion<'_>) -> GateAnswer {
         let is_asked = !matches!(question.stage, Stage::BeforeCheck);
         let Some(signal) = question.signal.filter(|_| is_asked) else { return GateAnswer::Open };
-        let Some(wait) = self.0.safety.programs.wait_of(question.id) else { return GateAnswer::Open };
+        let Some(wait) = self.0.safety.programs.wait_of(question.id, question.observation_age_max()) else {
+            return GateAnswer::Open;
+        };
         let (host, deferral) = (self.0.clone(), Deferral::new(Reason::Program, &*wait.text));
         self.0.safety.waiters.add((Reason::Program, wait.text.clone()), signal, POLL_INTERVAL, move || {
             std::future::ready(host.safety.programs.continues(&wait))

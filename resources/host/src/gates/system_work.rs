@@ -55,7 +55,7 @@ impl Gate for PackageToolGate {
             Stage::BeforeChange(Some(drift)) => Some(drift),
             Stage::BeforeChange(None) | Stage::AfterFailedCheck => return GateAnswer::Open,
         };
-        if !self.host.packages.is_locked() {
+        if !self.host.packages.is_locked(question.observation_age_max()) {
             return GateAnswer::Open;
         }
         let paths: Option<Arc<[PathBuf]>> =

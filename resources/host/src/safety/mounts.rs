@@ -12,9 +12,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
-use tokio::time::Instant;
 
 use crate::machine::Machine;
+use crate::system::observation::SharedObservation;
 use crate::system::paths::mount_table::MountTable;
 use crate::system::paths::remote_mounts::is_remote;
 use crate::system::paths::{RealPaths, unescape};
@@ -27,8 +27,7 @@ type TableVersion = (u64, u64, i64, i64);
 pub struct ExpectedMounts {
     fstab: PathBuf,
     cache: Mutex<(TableVersion, Arc<[PathBuf]>)>,
-    /// When the kernel was last asked, and the points that had no file system.
-    last_look: Mutex<Option<(Instant, Vec<PathBuf>)>>,
+    missing: SharedObservation<Vec<PathBuf>>,
     may_wait: AtomicBool,
 }
 
@@ -37,7 +36,7 @@ impl ExpectedMounts {
         Self {
             fstab: machine.fstab(),
             cache: Mutex::default(),
-            last_look: Mutex::default(),
+            missing: SharedObservation::default(),
             may_wait: AtomicBool::default(),
         }
     }
@@ -53,17 +52,11 @@ impl ExpectedMounts {
 
     /// The mount points that should have a file system, and had none at most `age_max` ago.
     pub(crate) fn missing(&self, age_max: Duration) -> Vec<PathBuf> {
-        let last_look = || self.last_look.lock();
-        let now = Instant::now();
-        if let Some((_, missing)) = last_look().as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < age_max)
-        {
-            return missing.clone();
-        }
-        // A user who cannot read the table has no expectations.
-        let points = self.points().unwrap_or_default();
-        let missing: Vec<_> = points.iter().filter(|point| !is_remote(point) && is_unmounted(point)).cloned().collect();
-        *last_look() = Some((now, missing.clone()));
-        missing
+        self.missing.get(age_max, || {
+            // A user who cannot read the table has no expectations.
+            let points = self.points().unwrap_or_default();
+            points.iter().filter(|point| !is_remote(point) && is_unmounted(point)).cloned().collect()
+        })
     }
 
     /// Those of them at or above one of these directories. None of them has been mounted since.

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
 
 use crate::machine::Machine;
+use crate::system::observation::SharedObservation;
 
 pub use sign::{ProgramSign, lock_refusal};
 use sign::{RunIdentity, SignProbe};
@@ -41,6 +42,7 @@ pub struct YieldedPrograms {
 #[derive(Default)]
 struct ProgramTable {
     programs: Vec<YieldedProgram>,
+    is_any_running: SharedObservation<bool>,
     /// `None` until a graph runs.
     find_coverage: Option<CoverageFinder>,
 }
@@ -81,6 +83,7 @@ impl YieldedPrograms {
     /// Replaces the programs. The time that repairs have waited for one still counts.
     pub fn set_rules(&self, rules: Vec<ProgramRule>) {
         let mut table = self.table.write();
+        table.is_any_running = SharedObservation::default();
         let earlier = std::mem::take(&mut table.programs);
         table.programs.extend(rules.into_iter().map(|rule| {
             let same = earlier.iter().find(|old| old.rule.name == rule.name && old.rule.sign == rule.sign);
@@ -99,9 +102,13 @@ impl YieldedPrograms {
     }
 
     /// What a change of this resource has to wait for.
-    pub(crate) fn wait_of(&self, id: &Id) -> Option<ProgramWait> {
+    pub(crate) fn wait_of(&self, id: &Id, age_max: Duration) -> Option<ProgramWait> {
         let table = self.table.read();
         let find_coverage = table.find_coverage.as_ref()?;
+        let is_any_running = || table.programs.iter().any(|program| program.present_run().is_some());
+        if !table.is_any_running.get(age_max, is_any_running) {
+            return None;
+        }
         table.programs.iter().find_map(|program| {
             let mut run = program.present_run();
             let run = run.as_mut()?;

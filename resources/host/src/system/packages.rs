@@ -30,6 +30,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{Fault, PlannedEffects, Prefetch, Signal};
@@ -38,6 +39,7 @@ use crate::machine::Machine;
 use crate::system::bus::Bus;
 use crate::system::packages::model::{DesiredPackageState, ForecastError, PackageDrift, PackageResult, Provider};
 use crate::system::packages::watchers::ActiveProvider;
+use crate::system::paths::is_within;
 use crate::system::watches::FileWatches;
 
 pub use apt::needrestart;
@@ -56,7 +58,7 @@ pub const SOURCE_DIRECTORIES: [&str; 4] = ["/etc/apt", "/etc/yum.repos.d", "/etc
 
 /// Whether a path is in one of the [`SOURCE_DIRECTORIES`].
 pub fn is_package_configuration(path: &Path) -> bool {
-    SOURCE_DIRECTORIES.iter().any(|directory| path.starts_with(directory))
+    SOURCE_DIRECTORIES.iter().any(|directory| is_within(path, Path::new(directory)))
 }
 
 /// A directory for files that a package tool has to read. It is removed when dropped. /tmp may be too small.
@@ -263,8 +265,8 @@ impl Packages {
     }
 
     /// Whether any program holds a lock of dpkg or rpm. Costs a few system calls.
-    pub(crate) fn is_locked(&self) -> bool {
-        self.work.is_locked()
+    pub(crate) fn is_locked(&self, age_max: Duration) -> bool {
+        self.work.is_locked(age_max)
     }
 
     /// The wait for a program that is changing packages. With `paths`, only if it touches one of them. Cancel safe.

@@ -6,11 +6,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use mgmt_engine::reason::{Deferral, Reason};
 
 use crate::machine::Machine;
 use crate::system::files::writers::{OtherProcess, lock_holder};
+use crate::system::observation::SharedObservation;
 use crate::system::packages::dpkg::Dpkg;
 use crate::system::paths::RealPaths;
 
@@ -24,6 +26,7 @@ const FRONT_ENDS: [&str; 4] = ["apt", "synaptic", "unattended-upgr", "packagekit
 pub(super) struct PackageWork {
     dpkg: Dpkg,
     rpm_locks: [PathBuf; RPM_DATABASES.len()],
+    is_locked: SharedObservation<bool>,
     /// The process that the log has named last.
     logged_pid: AtomicU32,
 }
@@ -31,11 +34,18 @@ pub(super) struct PackageWork {
 impl PackageWork {
     pub(super) fn new(machine: &Machine) -> Self {
         let rpm_locks = RPM_DATABASES.map(|(top, name)| machine.path(top).join(name).join(".rpm.lock"));
-        Self { dpkg: Dpkg::of(machine), rpm_locks, logged_pid: u32::MAX.into() }
+        Self {
+            dpkg: Dpkg::of(machine),
+            rpm_locks,
+            is_locked: SharedObservation::default(),
+            logged_pid: u32::MAX.into(),
+        }
     }
 
-    pub(super) fn is_locked(&self) -> bool {
-        self.dpkg.lock_holders() != [None, None] || self.rpm_locks.iter().any(|lock| lock_holder(lock).is_some())
+    pub(super) fn is_locked(&self, age_max: Duration) -> bool {
+        self.is_locked.get(age_max, || {
+            self.dpkg.lock_holders() != [None, None] || self.rpm_locks.iter().any(|lock| lock_holder(lock).is_some())
+        })
     }
 
     pub(super) async fn on(&self, paths: Option<&[PathBuf]>) -> Option<Deferral> {

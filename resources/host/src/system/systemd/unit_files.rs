@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use crate::system::paths::is_within;
+
 /// The directories of system units, highest priority first. On some distributions, `/lib` is not a link to `/usr/lib`.
 pub const SYSTEM_UNIT_DIRS: [&str; 5] = [
     "/etc/systemd/system",
@@ -22,7 +24,8 @@ pub fn is_above_units(path: &Path) -> bool {
 }
 
 fn relative_path(path: &Path) -> Option<&Path> {
-    let relative = SYSTEM_UNIT_DIRS.iter().find_map(|directory| path.strip_prefix(directory).ok())?;
+    let directory = SYSTEM_UNIT_DIRS.iter().find(|directory| is_within(path, Path::new(directory)))?;
+    let relative = path.strip_prefix(directory).ok()?;
     (!relative.as_os_str().is_empty()).then_some(relative)
 }
 

@@ -24,7 +24,8 @@ fn packages() -> String {
 
 /// The seconds that a command takes on a fresh host, after a preparation that is not timed.
 fn build_seconds(preparation: &str, command: &str) -> f64 {
-    let root = [&["trixie", "iproute2", "--index", "--offer"][..], &MODULES.map(|(package, _)| package)].concat();
+    let options = ["trixie", "iproute2", "--index", "--offer", "--install-recommends"];
+    let root = [&options[..], &MODULES.map(|(package, _)| package)].concat();
     let host = SystemdHost::boot_release(&root);
     host.write("/srv/prepare.sh", include_str!("server_build/prepare.sh"));
     let modules = MODULES.map(|(package, unit)| format!("{package}:{unit}")).join(" ");

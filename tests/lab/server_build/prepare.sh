@@ -15,8 +15,10 @@ systemctl daemon-reload
 systemctl start mirror.socket
 # Each start of apt reads the index of the whole distribution, as on a real server.
 printf 'deb [trusted=yes] %s ./\n' http://127.0.0.1:8000 file:/srv/distribution >/etc/apt/sources.list
-printf '%s\n' 'APT::Install-Recommends false;' 'Acquire::http::Proxy DIRECT;' >/etc/apt/apt.conf.d/99zz-benchmark
+echo 'Acquire::http::Proxy DIRECT;' >/etc/apt/apt.conf.d/99zz-benchmark
 apt-get update -qq
+# cron recommends a mail server, whose installation would otherwise wait 12 seconds for DNS.
+echo "nameserver 127.0.0.1" >/etc/resolv.conf
 
 mkdir -p /srv/site
 cd /srv/site || exit

@@ -37,7 +37,7 @@ use crate::system::packages::version_cache::{InstalledState, VersionCache};
 use crate::system::tools::{self, Tool, format_status};
 
 use output::RepairableProblem;
-use prefetch::{Installation, Prefetcher};
+use prefetch::Prefetcher;
 
 /// How long apt-get waits for the lock of dpkg: longer than another process needs to upgrade the whole system.
 const LOCK_TIMEOUT_SECONDS: u32 = 1_800;
@@ -225,11 +225,7 @@ impl AptBackend {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let mut arguments = transaction_arguments(action, members);
         if action == PackageAction::Install {
-            self.prefetcher.hand_over(&names).await;
-            // If the database cannot be opened, apt reports that.
-            if let Ok(status) = fs::File::open(self.dpkg.status_file()) {
-                self.prefetcher.announce(Installation::new(arguments.clone(), status));
-            }
+            self.prefetcher.prepare_installation(&names, &arguments, &self.dpkg.status_file()).await;
         }
         if conflicts == Conflicts::NotPreviewed {
             arguments.insert(0, "--no-remove".to_owned());

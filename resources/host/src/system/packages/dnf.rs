@@ -525,7 +525,8 @@ fn explain_failure(output: &ToolOutput, status: &str, specs: &BTreeMap<String, &
         None if messages.is_empty() => format!("dnf ended with {status}"),
         None => messages,
     };
-    TransactionError { general: hint.is_some() || output.status.code().is_none(), is_lost: false, message, by_package }
+    let general = hint.is_some() || output.status.code().is_none();
+    TransactionError { general, message, by_package, ..TransactionError::default() }
 }
 
 /// The names of installed packages that need one that is to be removed, from the messages of rpm.

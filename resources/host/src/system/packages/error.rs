@@ -17,6 +17,8 @@ pub(super) struct TransactionError {
     pub(super) general: bool,
     /// Its end was not reported, so its result is unknown.
     pub(super) is_lost: bool,
+    /// The tool did not run, because it would have removed a package, and that was forbidden.
+    pub(super) is_refused_removal: bool,
     /// The error message, in one line.
     pub(super) message: String,
     /// Messages about single packages, by name.
@@ -33,6 +35,7 @@ impl TransactionError {
     pub(super) fn add(&mut self, other: Self) {
         self.general |= other.general;
         self.is_lost |= other.is_lost;
+        self.is_refused_removal |= other.is_refused_removal;
         self.message = join_lines([self.message.as_str(), other.message.as_str()]);
         self.by_package.extend(other.by_package);
     }
@@ -46,11 +49,6 @@ impl TransactionError {
     /// The message for one package.
     pub(super) fn message_for(&self, name: &str) -> &str {
         self.about_package(name).unwrap_or(&self.message)
-    }
-
-    /// Whether apt refused to run because it would have removed a package.
-    pub(super) fn is_refused_removal(&self) -> bool {
-        self.message.contains("remove is disabled")
     }
 
     /// Whether packages exclude each other.

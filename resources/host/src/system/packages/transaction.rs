@@ -225,8 +225,10 @@ impl<'t> PackageTransaction<'t> {
     /// which its resource would install again.
     async fn preview(&self, group: &[PackageChange]) -> Result<TransactionPreview, TransactionError> {
         let mut preview = self.backend.preview(self.action, group).await?;
-        let removed_members = group.iter().filter(|_| self.action == PackageAction::Remove).map(|member| &member.name);
-        let removed: BTreeSet<_> = preview.removed.iter().chain(removed_members).cloned().collect();
+        let mut removed: BTreeSet<_> = preview.removed.iter().cloned().collect();
+        if self.action == PackageAction::Remove {
+            removed.extend(group.iter().map(|member| member.name.clone()));
+        }
         if removed.is_empty() || !self.backend.installs_sole_providers() {
             return Ok(preview);
         }
@@ -318,7 +320,7 @@ impl<'t> PackageTransaction<'t> {
                 }
                 Err(fault) => Some(TransactionError { message: fault.to_string(), ..TransactionError::default() }),
             };
-            if !is_previewed && error.as_ref().is_some_and(|error| error.is_refused_removal() || error.is_conflict()) {
+            if !is_previewed && error.as_ref().is_some_and(|error| error.is_refused_removal || error.is_conflict()) {
                 groups.push(group);
                 continue;
             }

@@ -188,7 +188,9 @@ pub(super) fn explain_failure(output: &ToolOutput, status: &str) -> (Option<Repa
             .any(|line| line.starts_with("E: Failed to fetch") && is_missing(line))
             .then_some(RepairableProblem::StaleLists)
     };
-    (problem, TransactionError { general: killed || hint.is_some(), is_lost: false, message, by_package })
+    let is_refused_removal = lines().any(|line| line.starts_with("E: ") && line.contains("remove is disabled"));
+    let general = killed || hint.is_some();
+    (problem, TransactionError { general, is_lost: false, is_refused_removal, message, by_package })
 }
 
 /// What a failing script of a package printed: the last lines before the error of dpkg, or else those that follow the
@@ -297,6 +299,13 @@ mod tests {
             NOTE: this is no file\n";
         let found: Vec<_> = parse_downloads(text).into_iter().map(|file| (file.version, file.bytes)).collect();
         assert_eq!(found, [("redis:amd64=5:8.0-1".to_owned(), 67), ("doc=1.0~rc1".to_owned(), 5)]);
+    }
+
+    #[test]
+    fn a_forbidden_removal_is_recognized() {
+        let is_refused = |stderr| explain_failure(&output(100, stderr), "code 100").1.is_refused_removal;
+        assert!(is_refused("E: Packages need to be removed but remove is disabled."));
+        assert!(!is_refused("E: Unable to locate package x"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
@@ -32,35 +32,40 @@ const STALL_TIME: Duration = Duration::from_secs(10);
 /// The time limit for one run of apt.
 const APT_TIMEOUT: Duration = Duration::from_secs(1_800);
 const DIRECTORY_PREFIX: &str = "mgmt-download-";
+/// The room for apt's binary index of all packages, which takes about 45 MB for Debian's main archive.
+const INDEX_BYTES: u64 = 128 << 20;
 
-/// A transaction that has started.
+/// A transaction that has started, and for which nothing was downloaded ahead.
 #[derive(Debug)]
 pub(super) struct Installation {
     /// The arguments of `apt-get`.
     arguments: Vec<String>,
     /// dpkg's database from before the transaction. Dependencies cannot be resolved while packages are half installed.
     status: File,
-    /// The files that the transaction installs. They are looked up when first needed.
-    own_files: OnceCell<Vec<PackageDownload>>,
+    /// The batches that follow this transaction own it.
+    area: tokio::sync::Mutex<Weak<DownloadArea>>,
 }
 
-impl Installation {
-    pub(super) fn new(arguments: Vec<String>, status: File) -> Self {
-        Self { arguments, status, own_files: OnceCell::new() }
-    }
+/// A directory beside apt's cache, with a copy of dpkg's database. apt indexes that copy once, which makes each further
+/// start several times faster. Dropping this deletes the directory.
+#[derive(Debug)]
+struct DownloadArea {
+    directory: tempfile::TempDir,
+    /// Marks the directory as in use.
+    _lock: File,
+    /// apt's cache of package files.
+    archives: PathBuf,
+    /// The files of the installation. They are looked up when first needed.
+    own_files: OnceCell<Vec<PackageDownload>>,
 }
 
 /// The downloads for one transaction. Dropping this deletes them.
 #[derive(Debug)]
 pub(super) struct DownloadBatch {
     packages: Vec<String>,
-    /// apt's cache of package files.
-    archives: PathBuf,
+    files: Vec<PackageDownload>,
     directory: tempfile::TempDir,
-    /// Marks the directory as in use.
-    _lock: File,
-    /// Set when the download starts.
-    files: OnceLock<Vec<PackageDownload>>,
+    area: Arc<DownloadArea>,
     /// Whether all files are here and verified. Locked during the download.
     is_complete: tokio::sync::Mutex<bool>,
 }
@@ -83,31 +88,38 @@ impl Prefetcher {
         std::mem::take(&mut *self.requests.lock())
     }
 
-    /// Records that a transaction starts. Its package lists are up to date by now.
-    pub(super) fn announce(&self, installation: Installation) {
-        self.installation.send_replace(Some(Arc::new(installation)));
-    }
-
-    /// The latest transaction. Waits until there is one.
+    /// The transaction that later downloads build on. Waits until there is one.
     pub(super) async fn installation(&self) -> Option<Arc<Installation>> {
         self.installation.subscribe().wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// Moves the files for these packages into apt's cache, after waiting for a download that is in progress. The first
-    /// transaction also cleans up after earlier processes.
-    pub(super) async fn hand_over(&self, packages: &[&str]) {
+    /// Call it just before `apt-get` installs these packages with these arguments, when the package lists are up to date.
+    ///
+    /// Moves their files into apt's cache, after waiting for a download that is in progress. The first transaction also
+    /// cleans up after earlier processes.
+    pub(super) async fn prepare_installation(&self, packages: &[&str], arguments: &[String], status: &Path) {
         if self.installation.borrow().is_none()
             && let Err(fault) = remove_abandoned_downloads().await
         {
             tracing::debug!("{fault}");
         }
-        let is_needed = |batch: &Arc<DownloadBatch>| batch.packages.iter().any(|name| packages.contains(&&**name));
-        for batch in self.batches().into_iter().filter(is_needed) {
+        let mut batches = self.batches();
+        batches.retain(|batch| packages.iter().any(|name| batch.is_for(name)));
+        for batch in &batches {
             if std::mem::take(&mut *batch.is_complete.lock().await)
                 && let Err(error) = batch.move_to_archives()
             {
                 tracing::debug!("cannot use the packages that were downloaded ahead: {error}");
             }
+        }
+        // The batches already tell later downloads which files this transaction installs.
+        if packages.iter().all(|name| batches.iter().any(|batch| batch.is_for(name))) {
+            return;
+        }
+        // If the database cannot be opened, apt reports that.
+        if let Ok(status) = File::open(status) {
+            let installation = Installation { arguments: arguments.to_vec(), status, area: Default::default() };
+            self.installation.send_replace(Some(Arc::new(installation)));
         }
     }
 
@@ -119,27 +131,25 @@ impl Prefetcher {
         arguments: &[String],
         installation: &Installation,
     ) -> Result<Arc<DownloadBatch>, Fault> {
-        let archives = archives_directory().await?;
-        let batch = DownloadBatch::create(packages, &archives, &installation.status);
-        let batch = Arc::new(batch.map_err(|error| Fault::path("create a directory beside", &archives, error))?);
-        let mut files = batch.missing_files(arguments).await?;
-        if files.is_empty() {
-            return Ok(batch);
+        let area = installation.area().await?;
+        let mut files = area.missing_files(arguments).await?;
+        if !files.is_empty() {
+            let own_files = area.own_files.get_or_try_init(|| area.all_files(&installation.arguments)).await?;
+            let others = self.batches();
+            let other_files = others.iter().flat_map(|other| &other.files);
+            let known: BTreeSet<_> = other_files.chain(own_files).map(|file| &file.name).collect();
+            files.retain(|file| !known.contains(&file.name));
+            let stored_bytes = others.iter().map(|other| other.stored_bytes()).sum();
+            require_space(files.iter().map(|file| file.bytes).sum(), stored_bytes, area.directory.path())?;
         }
-        let own_files = installation.own_files.get_or_try_init(|| batch.all_files(&installation.arguments)).await?;
-        let others = self.batches();
-        let other_files = others.iter().filter_map(|other| other.files.get()).flatten();
-        let known: BTreeSet<_> = other_files.chain(own_files).map(|file| &file.name).collect();
-        files.retain(|file| !known.contains(&file.name));
-        if files.is_empty() {
-            return Ok(batch);
-        }
-        let stored_bytes = others.iter().map(|other| other.stored_bytes()).sum();
-        require_space(files.iter().map(|file| file.bytes).sum(), stored_bytes, batch.directory.path())?;
-        batch.files.get_or_init(|| files);
+        let batch = DownloadBatch::create(packages, files, Arc::clone(&area));
+        let batch =
+            Arc::new(batch.map_err(|error| Fault::path("create a directory in", area.directory.path(), error))?);
         let mut is_complete = batch.is_complete.lock().await;
         self.batches.lock().push(Arc::downgrade(&batch));
-        batch.fetch().await?;
+        if !batch.files.is_empty() {
+            batch.fetch().await?;
+        }
         *is_complete = true;
         drop(is_complete);
         Ok(batch)
@@ -152,9 +162,23 @@ impl Prefetcher {
     }
 }
 
-impl DownloadBatch {
-    /// Creates the directory on the file system of apt's cache, with a copy of dpkg's database.
-    fn create(packages: Vec<String>, archives: &Path, status: &File) -> io::Result<Self> {
+impl Installation {
+    async fn area(&self) -> Result<Arc<DownloadArea>, Fault> {
+        let mut current = self.area.lock().await;
+        if let Some(area) = current.upgrade() {
+            return Ok(area);
+        }
+        let archives = archives_directory().await?;
+        require_space(INDEX_BYTES, 0, &archives)?;
+        let area = DownloadArea::create(&archives, &self.status);
+        let area = Arc::new(area.map_err(|error| Fault::path("create a directory beside", &archives, error))?);
+        *current = Arc::downgrade(&area);
+        Ok(area)
+    }
+}
+
+impl DownloadArea {
+    fn create(archives: &Path, status: &File) -> io::Result<Self> {
         let parent = archives.parent().ok_or(io::ErrorKind::NotFound)?;
         let directory = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(parent)?;
         let lock = File::open(directory.path())?;
@@ -163,35 +187,14 @@ impl DownloadBatch {
         let mut database = vec![0; usize::try_from(status.metadata()?.len()).map_err(io::Error::other)?];
         status.read_exact_at(&mut database, 0)?;
         fs::write(directory.path().join("status"), database)?;
-        let batch = Self {
-            packages,
-            archives: archives.to_owned(),
-            directory,
-            _lock: lock,
-            files: OnceLock::new(),
-            is_complete: tokio::sync::Mutex::new(false),
-        };
-        // apt downloads as an unprivileged user, who owns its own directory for incomplete files too.
-        fs::create_dir(batch.files_directory())?;
-        fs::set_permissions(batch.files_directory(), Permissions::from_mode(0o700))?;
-        chown(batch.files_directory(), Some(archives.join("partial").metadata()?.uid()), None)?;
-        Ok(batch)
+        Ok(Self { directory, _lock: lock, archives: archives.to_owned(), own_files: OnceCell::new() })
     }
 
-    fn files_directory(&self) -> PathBuf {
-        self.directory.path().join("files")
-    }
-
-    fn stored_bytes(&self) -> u64 {
-        let files = paths_in(&self.files_directory()).unwrap_or_default();
-        files.iter().filter_map(|file| file.symlink_metadata().ok()).map(|file| file.len()).sum()
-    }
-
-    /// An `apt-get` that reads the copy of the database, and does not store what it derives from that copy.
+    /// An `apt-get` that reads the copy of the database, and keeps its index beside that copy.
     fn apt_get(&self) -> Tool {
-        let status = format!("-oDir::State::status={}", self.directory.path().join("status").display());
-        let tool = Tool::new("apt-get").args(["-qq", "-oDir::Cache::pkgcache=", &status]);
-        tool.envs(&ENVIRONMENT).with_proxies().within(APT_TIMEOUT)
+        let option = |name: &str, file: &str| format!("-o{name}={}", self.directory.path().join(file).display());
+        let options = [option("Dir::State::status", "status"), option("Dir::Cache::pkgcache", "pkgcache.bin")];
+        Tool::new("apt-get").arg("-qq").args(options).envs(&ENVIRONMENT).with_proxies().within(APT_TIMEOUT)
     }
 
     /// The files that a transaction with these arguments would download.
@@ -205,18 +208,38 @@ impl DownloadBatch {
         let empty_cache = format!("-oDir::Cache::archives={}", self.directory.path().display());
         self.missing_files(&[&[empty_cache], arguments].concat()).await
     }
+}
+
+impl DownloadBatch {
+    fn create(packages: Vec<String>, files: Vec<PackageDownload>, area: Arc<DownloadArea>) -> io::Result<Self> {
+        let mut builder = tempfile::Builder::new();
+        let directory =
+            builder.prefix("files-").permissions(Permissions::from_mode(0o700)).tempdir_in(&area.directory)?;
+        // apt downloads as an unprivileged user, who owns its own directory for incomplete files too.
+        chown(&directory, Some(area.archives.join("partial").metadata()?.uid()), None)?;
+        Ok(Self { packages, files, directory, area, is_complete: tokio::sync::Mutex::new(false) })
+    }
+
+    fn is_for(&self, package: &str) -> bool {
+        self.packages.iter().any(|name| name == package)
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        let files = paths_in(self.directory.path()).unwrap_or_default();
+        files.iter().filter_map(|file| file.symlink_metadata().ok()).map(|file| file.len()).sum()
+    }
 
     async fn fetch(&self) -> Result<(), Fault> {
-        let path = self.files_directory();
-        let directory = File::open(&path).map_err(|error| Fault::path("open", &path, error))?;
-        let versions = self.files.get().into_iter().flatten().map(|file| &file.version);
-        let download = self.apt_get().args(["download", "--"]).args(versions).in_directory(Arc::new(directory.into()));
+        let path = self.directory.path();
+        let directory = File::open(path).map_err(|error| Fault::path("open", path, error))?;
+        let download = self.area.apt_get().args(["download", "--"]).args(self.files.iter().map(|file| &file.version));
+        let download = download.in_directory(Arc::new(directory.into()));
         tokio::select! {
             result = download.run_successfully() => result?,
             () = self.wait_for_stall() => return Err(Fault::new("the download has stalled")),
         };
         // apt trusts a file in its cache if the size matches, so only root may change the files from now on.
-        chown(&path, Some(0), None).map_err(|error| Fault::path("change the owner of", &path, error))
+        chown(path, Some(0), None).map_err(|error| Fault::path("change the owner of", path, error))
     }
 
     async fn wait_for_stall(&self) {
@@ -227,11 +250,11 @@ impl DownloadBatch {
     }
 
     fn move_to_archives(&self) -> io::Result<()> {
-        for PackageDownload { name, .. } in self.files.get().into_iter().flatten() {
-            let path = self.files_directory().join(name);
+        for PackageDownload { name, .. } in &self.files {
+            let path = self.directory.path().join(name);
             let file = path.symlink_metadata()?;
             if file.is_file() && file.uid() == 0 {
-                fs::rename(path, self.archives.join(name))?;
+                fs::rename(path, self.area.archives.join(name))?;
             }
         }
         Ok(())

@@ -4,7 +4,7 @@
 //! If the last signal is lost, for example because the daemon was killed, a status query every few seconds detects
 //! that. A transaction without progress for a long time is cancelled.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(crate) fn describe_error(code: u32, details: &str) -> TransactionError {
         (hint, true) => format!("{hint} (PackageKit error {code})"),
         (hint, false) => format!("{hint}: {details}"),
     };
-    TransactionError { general: general || disk_full, is_lost: false, message, by_package: BTreeMap::new() }
+    TransactionError { general: general || disk_full, message, ..TransactionError::default() }
 }
 
 const NAME: &str = "org.freedesktop.PackageKit";

@@ -119,15 +119,15 @@ impl Resource for Scripted {
     }
 }
 
-struct TestEngine {
+pub(super) struct TestEngine {
     engine: Engine,
     reports: RecordingObserver,
-    graph: Graph,
+    pub(super) graph: Graph,
     repairs_begun: Arc<Semaphore>,
 }
 
 impl TestEngine {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self::converging(Duration::ZERO)
     }
 
@@ -154,11 +154,11 @@ impl TestEngine {
         self.graph.add(Vertex::new(Id::new("s", name), resource, meta)).expect("a new name")
     }
 
-    fn run(&self) {
+    pub(super) fn run(&self) {
         self.engine.replace(self.graph.clone(), &BTreeSet::new());
     }
 
-    async fn wait_for_state(&self, wanted: EngineState) {
+    pub(super) async fn wait_for_state(&self, wanted: EngineState) {
         let mut state = self.engine.subscribe_state();
         let wait = state.wait_for(|state| *state == wanted);
         tokio::time::timeout(WAIT_MAX, wait).await.expect("in time").expect("the engine runs");

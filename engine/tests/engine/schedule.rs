@@ -33,8 +33,8 @@ use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_engine::graph::{Edge, OrderedLists};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, IdAllocation, PackageOverlap,
-    RepairTarget, Resource, ResourceTraits, VertexTicket,
+    Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Drift, Fault, FaultEffect, IdAllocation,
+    PackageOverlap, RepairTarget, Resource, ResourceTraits, VertexTicket,
 };
 use mgmt_engine::schedule::vertex::SemaphoreRequestId;
 use mgmt_engine::schedule::{
@@ -61,6 +61,8 @@ impl Resource for Version {
     fn traits(&self) -> ResourceTraits {
         ResourceTraits {
             installs_package: self.1.starts_with("pkg"),
+            configures_packages: self.1 == "source",
+            check_effect: if self.1 == "command" { CheckEffect::Runs } else { ResourceTraits::DEFAULT.check_effect },
             passes_refresh: self.1.starts_with("pass"),
             runs_last: self.1 == "last",
             uses_shipped_objects: self.1.starts_with("svc"),

@@ -16,6 +16,7 @@ use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::objects::{ByNameReason, Evidence, ManagedObject, ObjectRole, PruneRule, Remedy};
 use mgmt_resources::remnants::SourceTree;
+use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::{AssembleOptions, GraphExchange, GraphSite, HostInputs, PruneSwitch, real_paths_of};
 
 use super::decide::{Completeness, Described, GraphRun, Occasion, Operator, Runner};
@@ -97,9 +98,9 @@ impl PruneInput<'_> {
         };
         let path = given.applied_as.clone().unwrap_or(if path.is_absolute() { normalize_path(&path) } else { path });
         let is_waiting = !self.exchange.waiting.is_empty() || vertices.iter().any(Vertex::is_stand_in);
-        // The ends of ordered modules are generated, so the site's `meta` does not reach them.
-        let declared = (0..vertices.len()).filter(|number| !self.graph.lists().checkpoints.contains(number));
-        let lowest_limit = declared.map(|number| vertices[number].meta.removals).min().flatten();
+        // The ends of modules are generated, so the site's `meta` does not reach them.
+        let declared = vertices.iter().zip(&*self.relations).filter(|(_, it)| it.traits.subject != Subject::Junction);
+        let lowest_limit = declared.map(|(vertex, _)| vertex.meta.removals).min().flatten();
         let owner = RemovalOwner { resource: String::new(), limit: lowest_limit };
         let limit = self.host.safety.removals.as_ref().and_then(|guard| guard.limit_for(&owner));
         GraphRun {

@@ -252,6 +252,11 @@ impl Exec {
     }
 }
 
+/// Whether a part of a command names apt, as in `apt-get update`, `add-apt-repository` or `/etc/apt`.
+fn mentions_apt(text: &str) -> bool {
+    text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == "apt")
+}
+
 impl Resource for Exec {
     type Drift = RunReason;
 
@@ -267,6 +272,7 @@ impl Resource for Exec {
             check_effect,
             disturbed_by,
             check_starts_processes: self.has_guards(),
+            configures_packages: self.command.args.iter().chain([&self.command.program]).any(|it| mentions_apt(it)),
             ..ResourceTraits::DEFAULT
         }
     }

@@ -92,7 +92,8 @@ and unused ones are deleted when the run ends or, after a crash, at the next ins
 is short, the installation fetches its packages as usual.
 
 Nothing is downloaded ahead in a plan, with `noop`, for a paused resource or outside its window. A package also waits
-for every earlier resource that configures apt, and for an `exec` in its `after`, which may add a repository.
+for every earlier resource that configures apt, and for an `exec` that may add a repository: one whose command mentions
+apt, or one in the package's own `after`.
 
 ## Package managers and proxies
 

@@ -11,7 +11,7 @@ package() {
 }
 # shellcheck disable=SC2016 # The package's script expands it.
 package first shared 'for _ in $(seq 600); do grep -q last /run/requests && break; sleep 0.1; done
-sleep 3; cp /run/requests /run/early; mv /srv/flaky_1_all.deb /srv/maker/www/flat'
+sleep 3; cp /run/requests /run/early; cp /srv/flaky_1_all.deb /srv/maker/www/flat'
 package second 'shared, helper'
 package last helper
 for name in shared helper flaky dry paused closed scripted configured; do package $name; done
@@ -56,3 +56,19 @@ mkdir -p /var/cache/apt/mgmt-download-killed/files
 graph 'pkg: [{name: dry}]'
 apply
 is "$(find /var/cache/apt -name 'mgmt-*')" ''
+
+# apt's cache is a mount of its own and keeps no files. A command may change the sources of later packages.
+apt-get purge -qqy first second last scripted shared helper >/dev/null
+: >/run/requests
+mount --bind /var/cache/apt/archives /var/cache/apt/archives
+echo 'APT::Keep-Downloaded-Packages false;' >/etc/apt/apt.conf.d/clean
+rm -r /srv/site/modules/*
+printf 'ordered: true\nuse:\n' >/srv/site/graph.yaml
+module first 'pkg: [{name: first}]'
+module last 'pkg: [{name: last}]'
+module lists 'exec: [{name: lists, cmd: apt-get update}]'
+module second 'pkg: [{name: second}]'
+mgmt apply /srv/site &>/tmp/out
+is "$(downloads /run/early)" 'first helper last shared'
+is "$(downloads /run/requests)" 'first helper last second shared'
+is "$(find /var/cache/apt -name '*.deb')" ''

@@ -201,7 +201,12 @@ impl Packages {
         alone: bool,
         allowance: Arc<change::RemovalAllowance>,
     ) -> Result<Option<PackageResult>, Fault> {
-        self.queue.request(self.active_provider(provider), provider, member, alone, allowance).await
+        let active_provider = self.active_provider(provider);
+        // A transaction cannot be cancelled, so it must not be the one that waits.
+        if let PackageBackend::Apt(apt) = &*active_provider.backend {
+            apt.wait_for_download(&member.name).await;
+        }
+        self.queue.request(active_provider, provider, member, alone, allowance).await
     }
 
     /// Requests the download of a package that a later transaction will install. Only apt supports that.

@@ -224,9 +224,12 @@ impl AptBackend {
     ) -> Result<(), TransactionError> {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let mut arguments = transaction_arguments(action, members);
-        if action == PackageAction::Install {
-            self.prefetcher.prepare_installation(&names, &arguments, &self.dpkg.status_file()).await;
-        }
+        let batches = match action {
+            PackageAction::Install => {
+                self.prefetcher.prepare_installation(&names, &arguments, &self.dpkg.status_file()).await
+            }
+            PackageAction::Remove => Vec::new(),
+        };
         if conflicts == Conflicts::NotPreviewed {
             arguments.insert(0, "--no-remove".to_owned());
         }
@@ -248,7 +251,16 @@ impl AptBackend {
         {
             error.add(general(fault));
         }
+        if result.is_ok() && !batches.is_empty() {
+            let database = self.dpkg.read().await.map_err(general)?;
+            batches.iter().for_each(|batch| batch.remove_surplus(&database));
+        }
         result
+    }
+
+    /// Waits while this package is being downloaded ahead. Cancel safe.
+    pub(super) async fn wait_for_download(&self, name: &str) {
+        self.prefetcher.wait_for_download(name).await;
     }
 
     /// Adds a package to the next call of [`download_requested`](Self::download_requested).

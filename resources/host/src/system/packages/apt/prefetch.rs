@@ -17,10 +17,11 @@ use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock, statvfs};
 use tokio::sync::{OnceCell, watch as latest};
 
-use crate::system::files::paths_in;
+use crate::system::blocking::run_blocking;
+use crate::system::files::{ignore_missing, paths_in};
 use crate::system::packages::apt::output::{PackageDownload, parse_downloads};
 use crate::system::packages::change::PackageChange;
-use crate::system::packages::dpkg::ENVIRONMENT;
+use crate::system::packages::dpkg::{DpkgDatabase, ENVIRONMENT};
 use crate::system::tools::Tool;
 
 /// The limit for all files that await their transactions.
@@ -46,6 +47,15 @@ pub(super) struct Installation {
     area: tokio::sync::Mutex<Weak<DownloadArea>>,
 }
 
+/// apt's cache of package files.
+#[derive(Debug)]
+struct AptCache {
+    /// /var/cache/apt/archives by default.
+    archives: PathBuf,
+    /// Whether files stay there after their installation.
+    keeps_files: bool,
+}
+
 /// A directory beside apt's cache, with a copy of dpkg's database. apt indexes that copy once, which makes each further
 /// start several times faster. Dropping this deletes the directory.
 #[derive(Debug)]
@@ -53,8 +63,7 @@ struct DownloadArea {
     directory: tempfile::TempDir,
     /// Marks the directory as in use.
     _lock: File,
-    /// apt's cache of package files.
-    archives: PathBuf,
+    cache: AptCache,
     /// The files of the installation. They are looked up when first needed.
     own_files: OnceCell<Vec<PackageDownload>>,
 }
@@ -93,11 +102,23 @@ impl Prefetcher {
         self.installation.subscribe().wait_for(Option::is_some).await.ok()?.clone()
     }
 
+    /// Waits while this package is being downloaded. Cancel safe.
+    pub(super) async fn wait_for_download(&self, package: &str) {
+        for batch in self.batches().iter().filter(|batch| batch.is_for(package)) {
+            drop(batch.is_complete.lock().await);
+        }
+    }
+
     /// Call it just before `apt-get` installs these packages with these arguments, when the package lists are up to date.
     ///
-    /// Moves their files into apt's cache, after waiting for a download that is in progress. The first transaction also
-    /// cleans up after earlier processes.
-    pub(super) async fn prepare_installation(&self, packages: &[&str], arguments: &[String], status: &Path) {
+    /// Moves their files into apt's cache, and returns the batches that had them. The first transaction also cleans up
+    /// after earlier processes.
+    pub(super) async fn prepare_installation(
+        &self,
+        packages: &[&str],
+        arguments: &[String],
+        status: &Path,
+    ) -> Vec<Arc<DownloadBatch>> {
         if self.installation.borrow().is_none()
             && let Err(fault) = remove_abandoned_downloads().await
         {
@@ -105,22 +126,24 @@ impl Prefetcher {
         }
         let mut batches = self.batches();
         batches.retain(|batch| packages.iter().any(|name| batch.is_for(name)));
+        let mut moved = Vec::new();
         for batch in &batches {
-            if std::mem::take(&mut *batch.is_complete.lock().await)
-                && let Err(error) = batch.move_to_archives()
-            {
-                tracing::debug!("cannot use the packages that were downloaded ahead: {error}");
+            if std::mem::take(&mut *batch.is_complete.lock().await) {
+                moved.push(Arc::clone(batch));
+                let batch = Arc::clone(batch);
+                if let Err(fault) = run_blocking(move || batch.move_to_archives()).await.flatten() {
+                    tracing::debug!("cannot use the packages that were downloaded ahead: {fault}");
+                }
             }
         }
-        // The batches already tell later downloads which files this transaction installs.
-        if packages.iter().all(|name| batches.iter().any(|batch| batch.is_for(name))) {
-            return;
-        }
+        // Otherwise the batches already tell later downloads which files this transaction installs.
+        let is_unforeseen = packages.iter().any(|name| !batches.iter().any(|batch| batch.is_for(name)));
         // If the database cannot be opened, apt reports that.
-        if let Ok(status) = File::open(status) {
+        if is_unforeseen && let Ok(status) = File::open(status) {
             let installation = Installation { arguments: arguments.to_vec(), status, area: Default::default() };
             self.installation.send_replace(Some(Arc::new(installation)));
         }
+        moved
     }
 
     /// Downloads the files that `apt-get` with these arguments needs, except those of the installation and of other
@@ -168,9 +191,10 @@ impl Installation {
         if let Some(area) = current.upgrade() {
             return Ok(area);
         }
-        let archives = archives_directory().await?;
+        let cache = AptCache::read().await?;
+        let archives = cache.archives.clone();
         require_space(INDEX_BYTES, 0, &archives)?;
-        let area = DownloadArea::create(&archives, &self.status);
+        let area = DownloadArea::create(cache, &self.status);
         let area = Arc::new(area.map_err(|error| Fault::path("create a directory beside", &archives, error))?);
         *current = Arc::downgrade(&area);
         Ok(area)
@@ -178,8 +202,8 @@ impl Installation {
 }
 
 impl DownloadArea {
-    fn create(archives: &Path, status: &File) -> io::Result<Self> {
-        let parent = archives.parent().ok_or(io::ErrorKind::NotFound)?;
+    fn create(cache: AptCache, status: &File) -> io::Result<Self> {
+        let parent = cache.archives.parent().ok_or(io::ErrorKind::NotFound)?;
         let directory = tempfile::Builder::new().prefix(DIRECTORY_PREFIX).tempdir_in(parent)?;
         let lock = File::open(directory.path())?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
@@ -187,7 +211,7 @@ impl DownloadArea {
         let mut database = vec![0; usize::try_from(status.metadata()?.len()).map_err(io::Error::other)?];
         status.read_exact_at(&mut database, 0)?;
         fs::write(directory.path().join("status"), database)?;
-        Ok(Self { directory, _lock: lock, archives: archives.to_owned(), own_files: OnceCell::new() })
+        Ok(Self { directory, _lock: lock, cache, own_files: OnceCell::new() })
     }
 
     /// An `apt-get` that reads the copy of the database, and keeps its index beside that copy.
@@ -216,7 +240,7 @@ impl DownloadBatch {
         let directory =
             builder.prefix("files-").permissions(Permissions::from_mode(0o700)).tempdir_in(&area.directory)?;
         // apt downloads as an unprivileged user, who owns its own directory for incomplete files too.
-        chown(&directory, Some(area.archives.join("partial").metadata()?.uid()), None)?;
+        chown(&directory, Some(area.cache.archives.join("partial").metadata()?.uid()), None)?;
         Ok(Self { packages, files, directory, area, is_complete: tokio::sync::Mutex::new(false) })
     }
 
@@ -249,23 +273,57 @@ impl DownloadBatch {
         }
     }
 
-    fn move_to_archives(&self) -> io::Result<()> {
-        for PackageDownload { name, .. } in &self.files {
+    fn move_to_archives(&self) -> Result<(), Fault> {
+        let archives = &self.area.cache.archives;
+        let move_file = |name: &str| -> io::Result<()> {
             let path = self.directory.path().join(name);
             let file = path.symlink_metadata()?;
-            if file.is_file() && file.uid() == 0 {
-                fs::rename(path, self.area.archives.join(name))?;
+            if !file.is_file() || file.uid() != 0 {
+                return Ok(());
+            }
+            match fs::rename(&path, archives.join(name)) {
+                // The cache is a mount of its own.
+                Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                    let mut copy = tempfile::NamedTempFile::new_in(archives)?;
+                    io::copy(&mut File::open(&path)?, &mut copy)?;
+                    copy.as_file().set_permissions(file.permissions())?;
+                    copy.persist(archives.join(name))?;
+                    fs::remove_file(path)
+                }
+                result => result,
+            }
+        };
+        let result = self.files.iter().try_for_each(|file| move_file(&file.name));
+        result.map_err(|error| Fault::path("move a file to", archives, error))
+    }
+
+    /// Call it after the transaction. Deletes the files that apt would not have left in its cache: those that it did not
+    /// install, or all if it keeps none.
+    pub(super) fn remove_surplus(&self, database: &DpkgDatabase) {
+        let AptCache { archives, keeps_files } = &self.area.cache;
+        for file in &self.files {
+            let is_installed = file.version.split_once('=').is_some_and(|(package, version)| {
+                database.get(package).version.is_some_and(|installed| installed == version)
+            });
+            if !(*keeps_files && is_installed)
+                && let Err(error) = ignore_missing(fs::remove_file(archives.join(&file.name)))
+            {
+                tracing::debug!("cannot remove {} from apt's cache: {error}", file.name);
             }
         }
-        Ok(())
     }
 }
 
-/// Where apt keeps package files: /var/cache/apt/archives by default.
-async fn archives_directory() -> Result<PathBuf, Fault> {
-    let output = Tool::new("apt-config").args(["shell", "A", "Dir::Cache::archives/d"]).run_successfully().await?;
-    let path = output.stdout.trim().strip_prefix("A='").and_then(|rest| rest.strip_suffix('\''));
-    path.map(PathBuf::from).ok_or_else(|| Fault::new("apt has no cache directory"))
+impl AptCache {
+    async fn read() -> Result<Self, Fault> {
+        let query = ["shell", "ARCHIVES", "Dir::Cache::archives/d", "KEEP", "APT::Keep-Downloaded-Packages/b"];
+        let output = Tool::new("apt-config").args(query).run_successfully().await?;
+        let value = |name: &str| {
+            output.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("='")?.strip_suffix('\''))
+        };
+        let archives = value("ARCHIVES").ok_or_else(|| Fault::new("apt has no cache directory"))?;
+        Ok(Self { archives: archives.into(), keeps_files: value("KEEP") != Some("false") })
+    }
 }
 
 fn require_space(bytes: u64, stored_bytes: u64, directory: &Path) -> Result<(), Fault> {
@@ -279,7 +337,7 @@ fn require_space(bytes: u64, stored_bytes: u64, directory: &Path) -> Result<(), 
 
 /// Removes the downloads of processes that were killed.
 async fn remove_abandoned_downloads() -> Result<(), Fault> {
-    let archives = archives_directory().await?;
+    let archives = AptCache::read().await?.archives;
     remove_unlocked_directories(&archives).map_err(|error| Fault::path("clean up beside", &archives, error))
 }
 

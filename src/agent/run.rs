@@ -65,7 +65,8 @@ use crate::settings::RunSettings;
 
 use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
-use crate::handover::sent::SentApply;
+use crate::handover::sent::{SentApply, keep_interrupted_apply};
+use crate::handover::store::ApplyRoute;
 use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use crate::upgrade::UpgradeHold;
 use crate::upgrade::fixed_rules::{DeployedVersions, FixedRuleHold};
@@ -173,6 +174,7 @@ pub fn run_and_verify(
     let pruner = Pruner::open(LedgerFile::in_directory(&settings.host_directory), host, settings.timer_divisor);
     let site_watch = SiteWatch::new(host);
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
+    settings.options.site.digests_files |= sent_apply.is_some();
     // A rollback may change which graph the settings select.
     let applies = match &sent_apply {
         Some(apply) => apply.attach(host)?,
@@ -196,6 +198,9 @@ pub fn run_and_verify(
     let graph = graph.transpose()?;
     if let Some(graph) = &graph {
         runtime.block_on(agent_conflicts::refuse_conflicts(graph, &settings))?;
+        if let Some(apply) = &sent_apply {
+            apply.compare_declarations(&graph.graph);
+        }
     }
     let fixed_rules = FixedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
@@ -388,6 +393,10 @@ impl Agent {
         // The resources of both graphs are held during the switch.
         self.host.safety.inherited.add(inheritance.clone());
         let graph = part.unwrap_or(graph);
+        let changes_host = cause == GraphCause::FileRead && !graph.vertices().is_empty() && !self.host.noop;
+        if changes_host && self.control.applies.store.route != ApplyRoute::Ssh {
+            keep_interrupted_apply(&self.settings.host_directory).unwrap_or_else(|failure| tracing::warn!("{failure}"));
+        }
         let difference = self.control.pauses.with_new_graph(index, || match cause {
             GraphCause::InputsChanged => self.engine.update(graph),
             GraphCause::FileRead => self.engine.replace(graph, &pending_refreshes),

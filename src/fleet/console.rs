@@ -5,7 +5,8 @@ use std::fmt;
 use std::time::Duration;
 
 use mgmt_agent::change::machine::FailureDecision;
-use mgmt_base::failure::Failure;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
 use serde_json::Value;
 
 /// The kind of news in a line, in the order in which simultaneous lines are printed.
@@ -109,6 +110,12 @@ pub trait Console: Sync {
 
     /// `None` without an answer in time.
     fn ask_to_roll_back(&self, question: &str, time: Duration) -> Option<FailureDecision>;
+}
+
+/// Ends an unattended command that would certainly lock the operator out.
+pub fn lockout_refusal(lockout: &str) -> Failure {
+    let failure = Failure::new(Exit::Graph, format!("nothing was changed: {}", Escaped(lockout)));
+    failure.with_hint("If that is intended, add --accept-lockout")
 }
 
 /// Equal lines are shown once, with the names of all their hosts.

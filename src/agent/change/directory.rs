@@ -99,6 +99,23 @@ impl ChangeDirectory {
         RestoreLeftovers(self.0.clone())
     }
 
+    /// The warning about paths that are not restored, and the note about the copies that a rollback kept.
+    pub(crate) fn leftover_remarks(&self) -> (Option<String>, Option<String>) {
+        let leftovers = self.leftovers();
+        let (unrestored, mut kept) = match leftovers.unrestored().and_then(|paths| Ok((paths, leftovers.versions()?))) {
+            Ok(both) => both,
+            Err(error) => return (Some(format!("cannot read the copies saved during rollback: {error}")), None),
+        };
+        kept.retain(|version| !unrestored.contains(&version.path) && !version.stored.is_dir());
+        let remedy = "`mgmt undo PATH` restores a copy, and `mgmt undo --forget PATH` drops it";
+        let remark = |title: &str, paths: BTreeSet<PathBuf>| {
+            (!paths.is_empty())
+                .then(|| format!("{title} {}: {remedy}", some_of(paths.iter().map(|path| path.display()))))
+        };
+        let kept = kept.into_iter().map(|version| version.path).collect();
+        (remark("the rollback did not restore", unrestored), remark("the rollback saved a copy of", kept))
+    }
+
     pub(crate) fn restored_access(&self) -> RestoredAccess {
         RestoredAccess::in_directory(self.host_directory())
     }

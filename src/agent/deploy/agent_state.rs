@@ -5,7 +5,6 @@ pub(crate) mod graph_choice;
 pub(crate) mod login_sessions;
 mod site_status;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +13,6 @@ use mgmt_base::control::status::DeployStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::json::to_json;
-use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use mgmt_base::verdict::HostCondition;
 use mgmt_host::HostServices;
@@ -68,7 +66,8 @@ pub(crate) struct HostDeploys {
     pub(crate) rescue: Option<RescuedService>,
     pub(crate) switches: mpsc::Sender<SiteSwitchRequest>,
     pub(crate) obedience: Mutex<Option<ObeyedSite>>,
-    pub(crate) obedience_changed: Notify,
+    /// Makes the follower read the obeyed site again, and retry the paths that a rollback could not restore.
+    pub(crate) wake_follower: Notify,
     /// When the agent started, or began to obey its present site.
     obeys_since: Mutex<Instant>,
     join_grace: Duration,
@@ -116,7 +115,7 @@ impl HostDeploys {
             exchange,
             switches,
             obedience: Mutex::default(),
-            obedience_changed: Notify::new(),
+            wake_follower: Notify::new(),
             obeys_since: Mutex::new(Instant::now()),
             join_grace: settings.timer_divisor.shorten(JOIN_GRACE),
             retry: Mutex::default(),
@@ -194,7 +193,7 @@ impl HostDeploys {
             *self.obeys_since.lock() = Instant::now();
         }
         *self.obedience.lock() = site;
-        self.obedience_changed.notify_one();
+        self.wake_follower.notify_one();
         Ok(())
     }
 
@@ -224,23 +223,6 @@ impl HostDeploys {
 
     pub(crate) async fn restore(&self, pauses: &[HostPause]) -> Result<(), Failure> {
         self.directory.restore(&self.state(), pauses).await.iter().try_for_each(|remark| self.save(remark))
-    }
-
-    /// The warning about paths that are not restored, and the note about what going back has kept.
-    pub(crate) fn leftover_remarks(&self) -> (Option<String>, Option<String>) {
-        let leftovers = self.directory.leftovers();
-        let (unrestored, mut kept) = match leftovers.unrestored().and_then(|paths| Ok((paths, leftovers.versions()?))) {
-            Ok(both) => both,
-            Err(error) => return (Some(format!("cannot read the copies saved during rollback: {error}")), None),
-        };
-        kept.retain(|version| !unrestored.contains(&version.path) && !version.stored.is_dir());
-        let remedy = "`mgmt undo PATH` restores a copy, and `mgmt undo --forget PATH` drops it";
-        let remark = |title: &str, paths: BTreeSet<PathBuf>| {
-            (!paths.is_empty())
-                .then(|| format!("{title} {}: {remedy}", some_of(paths.iter().map(|path| path.display()))))
-        };
-        let kept = kept.into_iter().map(|version| version.path).collect();
-        (remark("the rollback did not restore", unrestored), remark("the rollback saved a copy of", kept))
     }
 
     /// Says so if the host lacks the version that is done.
@@ -281,7 +263,7 @@ impl HostDeploys {
             return;
         }
         *self.retry.lock() = Some(RetryRequest::Made);
-        self.obedience_changed.notify_one();
+        self.wake_follower.notify_one();
         let is_open = || self.retry.lock().is_some();
         // A host that was left behind lacks nothing during verification.
         let is_undecided = || self.condition().is_some() || self.state.lock().verification.is_some();

@@ -378,6 +378,9 @@ pub struct HostPlan {
     /// A resource that would change sshd's configuration, and notifies nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unloaded_sshd_config: Option<String>,
+    /// The lockout that the version would certainly cause. `warnings` has it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lockout: Option<String>,
     /// Whether the version only revokes people's access, so that health checks and other resources cannot fail it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_revokes: bool,

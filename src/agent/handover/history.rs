@@ -2,7 +2,7 @@
 //!
 //! These numbers are local to the host, and have nothing to do with those of deploys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use mgmt_mesh::messages::abridged;
@@ -33,6 +33,9 @@ pub struct ApplyHistory {
     /// The resources that failed in the last apply that was kept. Only a host without an agent needs to remember them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failing: BTreeSet<String>,
+    /// The digests of the declarations of those resources, and of all units.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub declarations: BTreeMap<String, u64>,
 }
 
 impl ApplyHistory {

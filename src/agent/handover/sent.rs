@@ -6,16 +6,17 @@
 
 mod answers;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::time::unix_ms;
-use mgmt_engine::Id;
 use mgmt_engine::runner::PendingRefreshStore as _;
+use mgmt_engine::{Graph, Id};
 use mgmt_host::HostServices;
 use mgmt_host::safety::restore_point::RestorePoint;
 use mgmt_host::system::accounts::Accounts;
@@ -36,7 +37,7 @@ use super::terms::ApplyTerms;
 use super::version::{ApplyOutcome, SiteVersion, VersionResult};
 use crate::change::account_changes;
 use crate::change::login_groups::LoginGroups;
-use crate::change::machine::{ChangeMachine, ChangeStage, FailureDecision, HostStep};
+use crate::change::machine::{ChangeMachine, ChangeStage, FailureDecision, HostStep, Protection};
 use crate::change::rescue_timer::RescueTimer;
 use crate::kinds::subject_of;
 use crate::prune::LedgerFile;
@@ -76,11 +77,29 @@ pub struct SentApply {
     applies: Arc<LocalApplies>,
     host_dir: HostDir,
     began: BootMoment,
+    /// The digests of the declarations in the graph of the run.
+    declarations: Arc<OnceLock<BTreeMap<Id, u64>>>,
 }
 
 /// The copy of the site that the last apply ran.
 pub fn applied_site(host_dir: &HostDir) -> PathBuf {
     host_dir.path().join("ssh/site")
+}
+
+/// Call it when another graph is about to be applied. An interrupted apply without a rescue timer waits for the next SSH
+/// session, which must not roll it back over that graph's changes.
+pub(crate) fn keep_interrupted_apply(host_directory: &Path) -> Result<(), Failure> {
+    let store = ApplyStore::for_ssh(host_directory);
+    let ApplyHistory { open, serial, .. } = store.load()?;
+    let answers = AnswerFile::of(&store);
+    if let Some(open) = open
+        && open.terms.protection() == Protection::RestorePoint
+        && answers.read(serial).decision.is_none()
+    {
+        answers.add(serial, OperatorAnswer::Decision(FailureDecision::Keep))?;
+        tracing::warn!("the interrupted `apply --ssh` by {} will no longer be rolled back", Escaped(&open.by));
+    }
+    Ok(())
 }
 
 fn timer() -> RescueTimer {
@@ -101,7 +120,12 @@ impl SentApply {
         let store = ApplyStore::for_ssh(&host_dir.path());
         let history = LocalApplies::load_history(&store)?;
         let applies = Arc::new(LocalApplies::new(store, history));
-        Ok(Self { applies, host_dir: host_dir.clone(), began: BootMoment::now() })
+        Ok(Self { applies, host_dir: host_dir.clone(), began: BootMoment::now(), declarations: Arc::default() })
+    }
+
+    /// The version that the last kept apply installed.
+    pub fn active_version(&self) -> Option<SiteVersion> {
+        self.applies.history().active_version().cloned()
     }
 
     /// Counts the applies, including the open one.
@@ -143,7 +167,8 @@ impl SentApply {
             access = present_host()
                 .map_or_else(|failure| Some(failure.to_string()), |host| restored.agentless_warning(&host));
         }
-        open.into_iter().chain(access).collect()
+        let (unrestored, _) = self.applies.store.directory.leftover_remarks();
+        open.into_iter().chain(access).chain(unrestored).collect()
     }
 
     /// Makes the change ready to be rolled back, and replaces the applied site with `copy`. `graph` is relative to
@@ -265,6 +290,34 @@ impl SentApply {
         AnswerFile::of(&self.applies.store).add(serial, answer)
     }
 
+    /// Call it with the graph of the run. An earlier failure is no excuse for a resource whose declaration has changed.
+    pub(crate) fn compare_declarations(&self, graph: &Graph) {
+        let digests = graph.vertices().iter().map(|vertex| (vertex.id.clone(), vertex.declaration.0));
+        let digests = self.declarations.get_or_init(|| digests.collect());
+        let mut changed = self.applies.history().declarations;
+        changed.retain(|name, old| Id::parse(name).and_then(|id| digests.get(&id)).is_some_and(|new| new != old));
+        self.applies.update_in_memory(|open| open.ignored.retain(|name| !changed.contains_key(name)));
+    }
+
+    /// Remembers what the next apply needs to tell old failures from new ones.
+    fn remember_failures(&self, run: &SentRun) -> Result<(), Failure> {
+        // The next plan shows which units have failed.
+        let is_unit = |id: &Id| subject_of(id) == Subject::Unit;
+        let mut failing = run.failed.clone();
+        failing.retain(|name| Id::parse(name).is_some_and(|id| !is_unit(&id)));
+        let digests = self.declarations.get().into_iter().flatten();
+        let relevant = digests.filter(|(id, _)| is_unit(id) || failing.contains(&id.to_string()));
+        let declarations: BTreeMap<_, _> = relevant.map(|(id, digest)| (id.to_string(), *digest)).collect();
+        let known = self.applies.history();
+        if known.failing == failing && known.declarations == declarations {
+            return Ok(());
+        }
+        self.applies.change(|history| {
+            history.failing = failing;
+            history.declarations = declarations;
+        })
+    }
+
     pub(crate) fn read_answers(&self) {
         let Some(open) = self.applies.open_apply() else { return };
         let Answers { login, decision, .. } = AnswerFile::of(&self.applies.store).read(self.serial());
@@ -297,13 +350,7 @@ impl SentApply {
         if let Ok(run) = run
             && outcome.as_ref().is_some_and(|outcome| outcome.result != VersionResult::RolledBack)
         {
-            // The next plan shows which units have failed.
-            let failing =
-                run.failed.iter().filter(|name| Id::parse(name).is_some_and(|id| subject_of(&id) != Subject::Unit));
-            let failing: BTreeSet<_> = failing.cloned().collect();
-            if failing != self.applies.history().failing {
-                self.applies.change(|history| history.failing = failing).unwrap_or_else(|it| tracing::warn!("{it}"));
-            }
+            self.remember_failures(run).unwrap_or_else(|failure| tracing::warn!("{failure}"));
         }
         runtime.block_on(disarm());
         Ok(outcome)
@@ -337,7 +384,9 @@ impl SentApply {
             };
             self.applies.update_in_memory(|open| _ = open.reason.get_or_insert_with(|| reason.to_owned()));
             if open.stage == ChangeStage::RollingBack || open.version.directory.is_at(&open.site.path) {
-                runtime.block_on(self.close(open.terms.can_roll_back(), None));
+                let decision = AnswerFile::of(&self.applies.store).read(self.serial()).decision;
+                let is_kept = open.stage != ChangeStage::RollingBack && decision == Some(FailureDecision::Keep);
+                runtime.block_on(self.close(open.terms.can_roll_back() && !is_kept, None));
                 outcome = self.outcome(self.serial());
             } else {
                 self.applies.abandon();

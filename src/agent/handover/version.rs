@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 
 use mgmt_base::control::status::SiteStatus;
+use mgmt_base::diagnostic::Printable;
 use mgmt_base::time::rfc3339_of_ms;
 use serde::{Deserialize, Serialize};
 
 use super::installed_site::DirectoryId;
 use super::terms::SiteSource;
 use crate::content_hash::ContentHash;
+use crate::deploy::files::git::{Ancestry, GitCheckout};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -54,6 +56,19 @@ pub struct SiteVersion {
 }
 
 impl SiteVersion {
+    /// The warning if this checkout certainly lacks the version's commit. A shallow clone cannot tell.
+    pub fn undone_by(&self, checkout: &GitCheckout) -> Option<String> {
+        let commit = self.source.commit.as_deref().filter(|commit| *commit != checkout.commit())?;
+        (checkout.ancestry(commit) == Ok(Ancestry::Missing)).then(|| {
+            format!(
+                "your checkout lacks commit {}, which {} applied, so this apply would undo that commit. Run `git pull` \
+                 or merge the commit first",
+                Printable(commit),
+                Printable(self.by.as_deref().unwrap_or("somebody")),
+            )
+        })
+    }
+
     pub fn status(&self) -> SiteStatus {
         SiteStatus {
             version: self.number,

@@ -82,7 +82,7 @@ pub(super) fn decide<'d>(
     let mut successors = Vec::new();
     if run.completeness != Completeness::Partial {
         forget_delivered_notifications(ledger, graph);
-        if run.occasion == Occasion::Rollback {
+        if run.keeps_adopted_access {
             forget_adopted_access(ledger, graph, &described, host);
         }
         let leaving = mark_departures(ledger, graph, run, &described, host);
@@ -155,7 +155,7 @@ fn forget_delivered_notifications(ledger: &mut Ledger, graph: GraphNumber) {
     }
 }
 
-/// `mgmt rollback` returns the host to an earlier state, so it revokes no access that existed before mgmt managed it.
+/// A manual rollback returns the host to an earlier state, so it revokes no access that existed before mgmt managed it.
 fn forget_adopted_access(ledger: &mut Ledger, graph: GraphNumber, described: &Descriptions<'_>, host: &dyn HostView) {
     for (name, entry) in &mut ledger.entries {
         let is_adopted = entry.object.evidence.account().is_some() && entry.origin == Origin::PreExisting;

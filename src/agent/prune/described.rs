@@ -68,6 +68,13 @@ pub struct PruneOptions {
     pub is_site_refused: bool,
 }
 
+impl PruneOptions {
+    /// Whether an operator returns to an earlier site, with `mgmt rollback` or `mgmt deploy rollback`.
+    fn is_rollback(&self) -> bool {
+        self.occasion == Occasion::Rollback || self.is_deployed_rollback
+    }
+}
+
 /// A graph, which gets the removals.
 pub struct PruneInput<'a> {
     pub graph: &'a mut Graph,
@@ -82,7 +89,7 @@ pub struct PruneInput<'a> {
 impl PruneInput<'_> {
     /// A test of sshd's or sudo's configuration never refuses a rollback.
     pub(super) fn note_rollback(&self, options: &PruneOptions) {
-        if options.occasion == Occasion::Rollback || options.is_deployed_rollback {
+        if options.is_rollback() {
             mgmt_resources::kinds::file_readers::mark_as_rollback(self.graph.vertices().iter().map(|it| &it.resource));
         }
     }
@@ -111,6 +118,7 @@ impl PruneInput<'_> {
             path,
             directory: options.directory.clone(),
             runner: given.runner,
+            keeps_adopted_access: given.is_rollback(),
             occasion: given.occasion,
             completeness: match (options.is_partial(), is_waiting) {
                 (true, _) => Completeness::Partial,

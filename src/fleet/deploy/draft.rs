@@ -12,6 +12,7 @@ use mgmt_site::host_choice::{HostLabels, HostSelector};
 use crate::options::VerificationArgs;
 
 use super::checkout::CheckoutGap;
+use super::older_members::{ROLLBACK_PLANS_SINCE, find_older_members};
 use super::session::SiteSession;
 
 /// A number above this is not from an honest count, and the next version does not follow it.
@@ -31,7 +32,23 @@ pub(super) struct VersionDraft {
     /// Whether a graph file is sent without its folder.
     pub(super) is_alone: bool,
     pub(super) checkout_gap: Option<CheckoutGap>,
-    pub(super) is_rollback: bool,
+    /// Set if the version redeploys an earlier one.
+    pub(super) rollback: Option<RollbackPlanning>,
+}
+
+/// How the hosts plan a rollback.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RollbackPlanning {
+    AsRollback,
+    /// An older member would reject the other request. The plan may then list more than the rollback does.
+    AsNewVersion,
+}
+
+impl RollbackPlanning {
+    pub(super) fn choose(session: &SiteSession) -> Result<Self, Failure> {
+        let older_members = find_older_members(session, ROLLBACK_PLANS_SINCE)?;
+        Ok(if older_members.is_empty() { Self::AsRollback } else { Self::AsNewVersion })
+    }
 }
 
 impl VersionDraft {
@@ -88,7 +105,8 @@ impl VersionDraft {
     }
 
     pub(super) fn plan_action(&self, guards: bool, shared: SharedChanges) -> OperatorAction {
-        OperatorAction::Plan { files: Some(self.files), guards, shared, restart: self.restart.clone() }
+        let is_rollback = self.rollback == Some(RollbackPlanning::AsRollback);
+        OperatorAction::Plan { files: Some(self.files), guards, shared, restart: self.restart.clone(), is_rollback }
     }
 
     /// Whether a host with these labels may be the canary.

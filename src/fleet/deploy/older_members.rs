@@ -17,6 +17,8 @@ use super::session::SiteSession;
 
 /// The first release that parses `later_soak_ms`.
 pub(super) const LATER_SOAK_SINCE: [u64; 3] = [0, 3, 0];
+/// The first release that can be asked to plan a version as a rollback.
+pub(super) const ROLLBACK_PLANS_SINCE: [u64; 3] = [0, 4, 0];
 /// The first release that parses `stop_after` and `restart`.
 const STOPS_AND_RESTARTS_SINCE: [u64; 3] = [0, 4, 0];
 /// All members are asked briefly. Only those whose version is still unknown get more time.

@@ -27,7 +27,7 @@ use mgmt_site::host_choice::HostSelector;
 use mgmt_site::site_files::is_graph_member;
 use serde::Serialize;
 
-use crate::console::Console;
+use crate::console::{Console, lockout_refusal};
 use crate::options::{OperatorArgs, VerificationArgs};
 use crate::patterns;
 
@@ -102,7 +102,7 @@ pub fn deploy(
         policy,
         is_alone: source.root.is_none() && !source.path.is_dir(),
         checkout_gap: None,
-        is_rollback: false,
+        rollback: None,
     };
     let draft = draft.with_options(args)?;
     if !folder.untracked.is_empty() {
@@ -117,7 +117,7 @@ pub fn deploy(
 }
 
 /// Reads the key `deploy`, and refuses a graph that cannot be parsed or has no resources.
-fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettings, Failure> {
+pub(crate) fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettings, Failure> {
     let (graph, mut found, mut has_resources) = (&folder.list.graph, None::<(&str, DeploySettings)>, false);
     let is_root = |path: &str| {
         path == graph
@@ -185,7 +185,7 @@ pub(super) fn release(
     let mut plan = FleetPlan::ask(&mut session, command.clone())?;
     check_patterns(&session, draft, &mut plan)?;
     plan.add_check_waits(&session, &draft.policy);
-    if draft.is_rollback {
+    if draft.rollback.is_some() {
         plan.warn_of_restored_access();
     }
     let logins = KnownLogins::find(&session)?;
@@ -204,6 +204,14 @@ pub(super) fn release(
     show_plan(&session, &outlook, args, draft.is_alone, console)?;
     if args.plan {
         return conclude_plan(&plan, args, console);
+    }
+    if !args.accept_lockout
+        && let Some((host, lockout)) = outlook.login.untested_lockout(&plan)
+    {
+        if args.yes || !console.can_ask() {
+            return Err(lockout_refusal(&format!("on {host}, {lockout}")));
+        }
+        console.confirm_lockout(host)?;
     }
     confirm(&session, draft, &plan, &manifest, args, console)?;
     let list = session.trust.list().clone();

@@ -13,7 +13,7 @@ use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::messages::HostPlan;
 use mgmt_agent::handover::open_apply::ApplyProgress;
 use mgmt_agent::handover::sent::{OperatorAnswer, SentRun, SentTerms};
-use mgmt_agent::handover::version::ApplyOutcome;
+use mgmt_agent::handover::version::{ApplyOutcome, SiteVersion};
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::prune::{AccessReview, Operator, PruneOptions, RemnantList};
 use mgmt_base::control::mesh::JsonBytes;
@@ -154,6 +154,8 @@ pub(super) struct SitePlan {
     /// As `mgmt plan --json` prints it.
     pub(super) record: Value,
     pub(super) risks: PlanRisks,
+    /// The version that an apply would replace.
+    pub(super) replaces: Option<SiteVersion>,
 }
 
 /// What a plan means for its verification and its rollback.

@@ -13,17 +13,20 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::PlannedOutcome;
+use mgmt_agent::handover::terms::SiteSource;
 use mgmt_agent::handover::version::VerificationRecord;
 use mgmt_agent::prune::RemnantList;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::some_of;
+use mgmt_site::host_choice::review::KnownHosts;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::advice::{remote_form, ssh_form};
 use crate::console::{Console, PlanRow};
+use crate::deploy::release::read_settings;
 use crate::options::{ApplyVerificationArgs, SshChoiceArgs};
 use crate::parallel::in_parallel;
 use crate::patterns;
@@ -100,6 +103,11 @@ impl SentSite {
         let checkout = path.canonicalize().map_err(|error| Failure::path("read", path, &error))?;
         Ok(Self { folder, checkout: checkout.display().to_string() })
     }
+
+    fn source(&self) -> SiteSource {
+        let commit = self.folder.checkout.as_ref().map(|checkout| checkout.commit().to_owned());
+        SiteSource { directory: None, commit, is_dirty: self.folder.dirty }
+    }
 }
 
 /// `options` are those of `mgmt plan` on each host.
@@ -137,7 +145,8 @@ pub fn apply(
     }
     console.plan(&rows)?;
     consent.obtain(&run.hosts, console)?;
-    let rollout = rollout::Rollout { access: &run.access, options: &[options, limits].concat(), consent, console };
+    let options = &[options, limits].concat();
+    let rollout = rollout::Rollout { access: &run.access, options, source: site.source(), consent, console };
     rollout.apply_all(&mut run.hosts, &mut run.setbacks)?;
     console.host_records(run.records())?;
     let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
@@ -184,7 +193,21 @@ fn plan_host(
     let options = host_options(host, options);
     let sender = SiteSender { login: operator::operator_of(&host.target), checkout: checkout.clone() };
     let is_enrolled = host.survey.enrolled_site().is_some();
-    Ok((host.worker.ask(&WorkerRequest::Plan { options, sender: sender.clone(), is_enrolled })?, sender))
+    let mut plan: SitePlan = host.worker.ask(&WorkerRequest::Plan { options, sender: sender.clone(), is_enrolled })?;
+    if let (Some(version), Some(checkout)) = (&plan.replaces, &folder.checkout) {
+        plan.summary.warnings.extend(version.undone_by(checkout));
+    }
+    Ok((plan, sender))
+}
+
+/// A mistyped selector would silently turn its health check off.
+fn check_health_check_hosts(known: &KnownHosts, folder: &SiteFolder) -> Result<(), Failure> {
+    for check in read_settings(folder, true)?.checks.into_iter().flatten() {
+        let Some(hosts) = check.hosts else { continue };
+        let hosts = hosts.parse().map_err(|why| Failure::new(Exit::Graph, format!("deploy: checks: hosts: {why}")))?;
+        patterns::check_selector(known, &format!("the check `{}`", check.cmd), &hosts, Exit::Graph)?;
+    }
+    Ok(())
 }
 
 /// The warnings and notes about remnants, each with its title.
@@ -213,6 +236,9 @@ impl SshRun {
             tracing::warn!("{} (on {})", Escaped(warning), some_of(names));
         }
         patterns::check_site(&known, hosts.iter_mut().map(|host| host.plan.summary.patterns.take()))?;
+        if !hosts.is_empty() {
+            check_health_check_hosts(&known, &site.folder)?;
+        }
         Ok(Self { access, hosts, setbacks })
     }
 

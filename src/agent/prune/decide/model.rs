@@ -70,6 +70,8 @@ pub(in crate::prune) struct GraphRun {
     pub(in crate::prune) inputs: GraphInputs,
     pub(in crate::prune) runner: Runner,
     pub(in crate::prune) occasion: Occasion,
+    /// Whether access that existed before mgmt stays when it is no longer declared.
+    pub(in crate::prune) keeps_adopted_access: bool,
     pub(in crate::prune) completeness: Completeness,
     pub(in crate::prune) is_empty: bool,
     /// The graph that this process has run until now.

@@ -345,6 +345,8 @@ impl LocalChange {
             HostStep::StopRepairs => self.stop_repairs(open).await,
             HostStep::Restore => {
                 self.applies().restore().await;
+                // The follower retries the paths that could not be restored.
+                self.host.0.deploys.wake_follower.notify_one();
                 block_in_place(|| self.host.0.pauses.review_and_announce());
             }
             HostStep::LoadPreviousVersion => self.load_previous().await,

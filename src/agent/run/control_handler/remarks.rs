@@ -97,7 +97,7 @@ impl AgentControlHandler {
             ));
         }
         warnings.extend(self.remnants().warnings_with_command());
-        warnings.extend(self.deploys.leftover_remarks().0);
+        warnings.extend(self.deploys.directory.leftover_remarks().0);
         warnings.extend(self.deploys.directory.restored_access().warning(&self.host));
         warnings
     }
@@ -122,7 +122,7 @@ impl AgentControlHandler {
         notes.extend(self.remnants().notes());
         let etcd = self.etcd_listener.lock().clone();
         notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));
-        notes.extend(self.deploys.leftover_remarks().1);
+        notes.extend(self.deploys.directory.leftover_remarks().1);
         notes.extend(self.host.safety.undo.as_ref().and_then(|store| store.shortage_warning()));
         notes
     }

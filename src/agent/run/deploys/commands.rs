@@ -148,9 +148,13 @@ impl AgentControlHandler {
             OperatorAction::Plan { files: None, .. } => {
                 self.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
-            OperatorAction::Plan { files: Some(bundle), guards, shared, restart } => {
-                let terms =
-                    super::planning::PlanTerms { shared: Some(shared), restart: restart.as_ref(), guards: *guards };
+            OperatorAction::Plan { files: Some(bundle), guards, shared, restart, is_rollback } => {
+                let terms = super::planning::PlanTerms {
+                    shared: Some(shared),
+                    restart: restart.as_ref(),
+                    guards: *guards,
+                    is_rollback: *is_rollback,
+                };
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.to_string())?;
                 let plan = self
                     .plan_version(*bundle, command.fingerprints(), terms, reader)

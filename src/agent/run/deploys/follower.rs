@@ -122,7 +122,7 @@ impl SiteFollower {
             self.retry_unrestored();
             let node = tokio::select! {
                 node = deploys.mesh.wait_for_any_member(None) => node,
-                () = deploys.obedience_changed.notified() => continue,
+                () = deploys.wake_follower.notified() => continue,
                 () = sleep(self.retry_after.unwrap_or_default()), if self.retry_after.is_some() => continue,
             };
             self.read_at = Some((Arc::downgrade(&node), node.store.revision()));
@@ -156,7 +156,7 @@ impl SiteFollower {
         tokio::select! {
             () = changed_below(&node, &prefixes, revision), if site.is_some() => sleep(ROUND_INTERVAL).await,
             () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
-            () = deploys.obedience_changed.notified() => {}
+            () = deploys.wake_follower.notified() => {}
             () = deploys.mesh.wait_for_end_of(&node) => {}
         }
     }
@@ -289,7 +289,11 @@ impl SiteFollower {
                 .plan_version(
                     manifest.files,
                     manifest.fingerprints(),
-                    PlanTerms { restart: manifest.restart.as_ref(), ..PlanTerms::default() },
+                    PlanTerms {
+                        restart: manifest.restart.as_ref(),
+                        is_rollback: manifest.is_rollback(),
+                        ..PlanTerms::default()
+                    },
                     PlanReader::Other,
                 )
                 .await

@@ -62,6 +62,8 @@ pub(super) struct PlanTerms<'t> {
     pub(super) restart: Option<&'t ServiceRestart>,
     /// Whether new guards may run.
     pub(super) guards: bool,
+    /// Whether the version redeploys an earlier one.
+    pub(super) is_rollback: bool,
 }
 
 pub(super) fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
@@ -198,8 +200,11 @@ impl AgentControlHandler {
         terms: PlanTerms<'_>,
         reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
-        let given =
-            PruneOptions { operator: Operator { account: None, keys }, ..self.prune_options(PruneOptions::default()) };
+        let given = PruneOptions {
+            operator: Operator { account: None, keys },
+            is_deployed_rollback: terms.is_rollback,
+            ..self.prune_options(PruneOptions::default())
+        };
         self.plan_files(Some(bundle), self.options(), given, terms, reader).await
     }
 
@@ -403,6 +408,7 @@ impl AgentControlHandler {
             unverified: unverified.iter().collect(),
             has_forecast: true,
             warnings: review.warnings.into_iter().chain(plan.remote_warnings(graph)).take(NAMES_MAX).collect(),
+            lockout: review.lockout.as_deref().map(printable),
             only_revokes: review.effects.revocations.is_some(),
             gains_access: first_names(review.effects.gains()).into_iter().collect(),
             access: review.effects,

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use mgmt_agent::handover::terms::{ApplyTerms, DEFAULT_SOAK, LoginTerms, OnFailure};
 use mgmt_agent::restored_access::ONLY_REVOKES_NOTE;
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 
 use super::planned_host::PlannedHost;
-use crate::console::Console;
+use crate::console::{Console, lockout_refusal};
 use crate::options::ApplyVerificationArgs;
 use crate::ssh::protocol::PlanRisks;
 
@@ -63,8 +63,7 @@ impl<'a> Consent<'a> {
             _ if self.options.accept_lockout => {}
             Some(_) if self.is_prompted() => return lockouts.try_for_each(|(name, _)| console.confirm_lockout(name)),
             Some((name, lockout)) if self.options.rollback => {
-                let failure = Failure::new(Exit::Graph, format!("nothing was changed: on {name}, {lockout}"));
-                return Err(failure.with_hint("If that is intended, add --accept-lockout"));
+                return Err(lockout_refusal(&format!("on {name}, {lockout}")));
             }
             _ => {}
         }

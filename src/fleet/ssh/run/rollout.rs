@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mgmt_agent::deploy::messages::PlannedOutcome;
 use mgmt_agent::handover::sent::SentTerms;
-use mgmt_agent::handover::terms::{ApplyTerms, LoginTerms};
+use mgmt_agent::handover::terms::{ApplyTerms, LoginTerms, SiteSource};
 use mgmt_agent::handover::version::{ApplyOutcome, LoginOutcome, VersionResult};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
@@ -26,6 +26,7 @@ pub(super) struct Rollout<'a> {
     pub(super) access: &'a Access,
     /// Those of `mgmt apply` on each host.
     pub(super) options: &'a [String],
+    pub(super) source: SiteSource,
     pub(super) consent: Consent<'a>,
     pub(super) console: &'a dyn Console,
 }
@@ -79,7 +80,7 @@ impl Rollout<'_> {
         if stops::count() > 0 {
             return Err(SetbackKind::NotStarted.because("interrupted"));
         }
-        let terms = self.consent.terms(planned, turn);
+        let terms = ApplyTerms { source: self.source.clone(), ..self.consent.terms(planned, turn) };
         let host = &mut planned.host;
         let run = format!("{}-{}", unix_ms(), std::process::id());
         let sent = SentTerms {

@@ -87,7 +87,11 @@ impl StagedSite {
             Ok(planned) => {
                 let mut plan = describe(planned, &host_dir.hostname, warnings);
                 plan.summary.patterns = patterns;
-                plan.summary.warnings.extend(SentApply::load(host_dir)?.warnings());
+                let applies = SentApply::load(host_dir)?;
+                plan.summary.warnings.extend(applies.warnings());
+                if !is_enrolled {
+                    plan.replaces = applies.active_version();
+                }
                 relative_to(&site, &plan)
             }
             Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.to_string())?)),
@@ -193,6 +197,7 @@ fn describe(planned: LocalPlan, hostname: &str, warnings: Vec<String>) -> SitePl
     let pending = lines.iter().map(|line| line.resource.clone()).collect();
     let entries = Some(planned.plan.entries(&planned.graph, |_, _| Disclosure::Diff));
     SitePlan {
+        replaces: None,
         pending,
         summary: HostPlan {
             entries,

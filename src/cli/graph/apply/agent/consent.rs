@@ -8,6 +8,7 @@ use mgmt_agent::restored_access::ONLY_REVOKES_NOTE;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::some_of;
+use mgmt_fleet::console::lockout_refusal;
 use mgmt_host::system::process::tree::SshSession;
 
 use super::copy_plan::CopyPlan;
@@ -66,10 +67,7 @@ pub(super) fn agree_on_terms(
     }
     match plan.access.lockout.as_ref().filter(|_| !options.accept_lockout) {
         Some(_) if is_prompted => confirm_lockout(&destination.hostname)?,
-        Some(lockout) if options.rollback => {
-            let failure = Failure::new(Exit::Graph, format!("nothing was changed: {lockout}"));
-            return Err(failure.with_hint("If that is intended, add --accept-lockout"));
-        }
+        Some(lockout) if options.rollback => return Err(lockout_refusal(lockout)),
         _ if is_prompted => confirm(&question(handover, rolls_back), false)?,
         _ => {}
     }

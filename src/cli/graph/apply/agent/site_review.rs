@@ -1,8 +1,7 @@
 //! Finds out where a site comes from, and whether applying it would lose somebody's work.
 
-use mgmt_agent::deploy::files::git::{Ancestry, GitCheckout};
+use mgmt_agent::deploy::files::git::GitCheckout;
 use mgmt_agent::handover::terms::SiteSource;
-use mgmt_agent::handover::version::SiteVersion;
 use mgmt_agent::handover::{CopyDestination, have_same_contents};
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::plural::some_of;
@@ -18,8 +17,7 @@ pub(super) struct SiteReview {
 pub(super) fn review_site(handover: &Handover<'_>, destination: &CopyDestination) -> SiteReview {
     let checkout = GitCheckout::containing(&handover.origin.top).filter(|_| handover.restores.is_none());
     let active = destination.history.as_ref().and_then(|history| history.active_version());
-    let outdated =
-        checkout.as_ref().zip(active).and_then(|((checkout, _), active)| outdated_checkout(checkout, active));
+    let outdated = checkout.as_ref().zip(active).and_then(|((checkout, _), active)| active.undone_by(checkout));
     SiteReview {
         source: SiteSource {
             directory: Some(handover.origin.top.clone()),
@@ -28,19 +26,6 @@ pub(super) fn review_site(handover: &Handover<'_>, destination: &CopyDestination
         },
         warnings: lost_edits(destination).into_iter().chain(outdated).collect(),
     }
-}
-
-/// Only a certain gap is a warning. A shallow clone cannot tell.
-fn outdated_checkout(checkout: &GitCheckout, active: &SiteVersion) -> Option<String> {
-    let commit = active.source.commit.as_deref().filter(|commit| *commit != checkout.commit())?;
-    (checkout.ancestry(commit) == Ok(Ancestry::Missing)).then(|| {
-        format!(
-            "your checkout lacks commit {commit}, which {} applied as version {}, so this apply would undo that commit. \
-             Run `git pull` or merge the commit first",
-            Printable(active.by.as_deref().unwrap_or("somebody")),
-            active.number
-        )
-    })
 }
 
 /// An edit that the new site has too is not lost.

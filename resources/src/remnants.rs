@@ -177,9 +177,14 @@ pub enum LineTakeover {
 /// `None` unless the part keeps or replaces the line `former`.
 pub fn line_takeover(former: &ManagedObject, part: &dyn FilePart, host: &Arc<HostServices>) -> Option<LineTakeover> {
     let (removal, text) = (part_removal(former, host)?, read_edited(former.evidence.edited_file()?).ok()??);
-    let (rest, after) = (removal.edit(&text)?, part.try_edit(&text).ok()?.unwrap_or(text));
+    let rest = removal.edit(&text)?;
+    let edited = part.try_edit(&text).ok()?;
+    let line_count = |text: &[u8]| text.split_inclusive(|byte| *byte == b'\n').count();
+    // The former line is then outside the part's new scope, and would stay beside its copy.
+    let adds_line = edited.as_ref().is_some_and(|edited| line_count(edited) > line_count(&text));
+    let after = edited.unwrap_or(text);
     let is_replaced = removal.edit(&after).is_none();
-    let is_kept = || part.edit(&rest).is_some_and(|restored| removal.edit(&restored).is_some());
+    let is_kept = || !adds_line && part.edit(&rest).is_some_and(|restored| removal.edit(&restored).is_some());
     let takeover = if loses_active_lines(&rest, &after) { LineTakeover::WithOtherLines } else { LineTakeover::Alone };
     (is_replaced || is_kept()).then_some(takeover)
 }

@@ -48,7 +48,8 @@ impl AccessFile {
         let has_part = |start: &str| path.iter().any(|part| part.as_encoded_bytes().starts_with(start.as_bytes()));
         let name = path.file_name()?.to_string_lossy();
         // Public keys are no grant in these files.
-        let lists_hosts = ["known_hosts", "ssh_host_", "revoked", "ssh_config"].iter().any(|it| name.contains(it));
+        let lists_hosts = ["known_hosts", "ssh_host_", "revoked", "ssh_config"].iter().any(|it| name.contains(it))
+            || path.starts_with("/etc/ssh/ssh_config.d");
         if path == Path::new(sudoers::MAIN_FILE) || path.starts_with(sudoers::DROP_IN_DIRECTORY) {
             Some(Self::Sudoers)
         } else if path == Path::new(sshd_config::MAIN_FILE) || path.starts_with(sshd_config::DROP_IN_DIRECTORY) {
@@ -172,4 +173,17 @@ fn lists_keys(config: &str, file: &Path) -> bool {
         matches!(&*setting.keyword, "authorizedkeysfile" | "trustedusercakeys")
             && setting.arguments.iter().any(|argument| Path::new(argument) == file)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_configuration_of_the_ssh_client_grants_no_access() {
+        for path in ["/etc/ssh/ssh_config", "/etc/ssh/ssh_config.d/a.conf"] {
+            assert_eq!(AccessFile::at(Path::new(path)), None, "{path}");
+        }
+        assert_eq!(AccessFile::at(Path::new("/etc/ssh/keys/anna")), Some(AccessFile::Keys));
+    }
 }

@@ -7,6 +7,7 @@ use std::cell::OnceCell;
 use std::path::Path;
 use std::sync::Arc;
 
+use mgmt_base::plural::some_of;
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_host::HostServices;
@@ -16,9 +17,11 @@ use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
 use mgmt_resources::objects::{Evidence, PruneRule};
 use mgmt_resources::remnants::access::{is_access_drop_in, is_main_access_file};
+use mgmt_resources::traits::Subject;
 
 use super::decide::{PackageOwner, Remnant};
 use super::ledger::{ConfirmationReason, Entry, Origin};
+use crate::kinds::subject_of;
 
 /// Advises on the remnants of one list.
 pub(super) struct Advisor<'h> {
@@ -89,7 +92,11 @@ impl<'h> Advisor<'h> {
         let keep = format!("To keep it and stop tracking it, run `mgmt prune --keep {}`", exact_name(remnant));
         let Some(original) = self.saved_original(&remnant.entry) else { return keep };
         let (path, time) = (original.path.to_string_lossy(), rfc3339(original.replaced_at));
-        format!("{keep}. To restore the original, run `mgmt undo {} --to {time}`", quoted_if_needed(&path))
+        // No resource manages the path any longer, so `mgmt undo` refreshes nothing.
+        let services =
+            some_of(remnant.entry.notifies.iter().map(|id| &id.0).filter(|id| subject_of(id) == Subject::Unit));
+        let reload = if services.is_empty() { services } else { format!(", and then reload {services}") };
+        format!("{keep}. To restore the original, run `mgmt undo {} --to {time}`{reload}", quoted_if_needed(&path))
     }
 
     /// `None` also if the original is in place.

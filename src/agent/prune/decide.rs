@@ -71,8 +71,8 @@ pub(super) fn decide<'d>(
     let (chosen, described) = choose(objects);
     let is_rollback = graphs::follow_version(ledger, run);
     let graph = graphs::identify(ledger, run, &described);
-    let size_before =
-        ledger.entries.values().filter(|it| it.is_described_by(graph)).count() + ledger.unloaded_of(graph);
+    let resources_before = count_resources(ledger.entries.values().filter(|it| it.is_described_by(graph)));
+    let resources_before = resources_before + ledger.unloaded_of(graph);
     if run.completeness != Completeness::Partial {
         rename_lines(ledger, graph, &described, host);
     }
@@ -86,8 +86,14 @@ pub(super) fn decide<'d>(
             forget_adopted_access(ledger, graph, &described, host);
         }
         let leaving = mark_departures(ledger, graph, run, &described, host);
-        let edit =
-            confirmation::Edit { run, graph, leaving: &leaving, size_before, adds_something: news > 0, is_rollback };
+        let edit = confirmation::Edit {
+            run,
+            graph,
+            leaving: &leaving,
+            resources_before,
+            adds_something: news > 0,
+            is_rollback,
+        };
         successors = edit.mark_for_confirmation(ledger, host);
     }
     graphs::finish(ledger, graph, run);
@@ -101,7 +107,23 @@ pub(super) fn decide<'d>(
             departure.is_begun = remnant.verdict == Verdict::Prune;
         }
     }
+    forget_notifications_of_pruned_units(ledger, graph, &remnants);
     (graph, remnants)
+}
+
+/// One resource may have many entries: a user has one for each key and group.
+fn count_resources<'e>(entries: impl Iterator<Item = &'e Entry>) -> usize {
+    entries.map(|entry| &entry.resource).collect::<BTreeSet<_>>().len()
+}
+
+/// Pruning stops a unit, so its files need not notify it. They may be pruned later, when the ledger no longer has the unit.
+fn forget_notifications_of_pruned_units(ledger: &mut Ledger, graph: GraphNumber, remnants: &[Remnant]) {
+    let is_pruned_unit =
+        |it: &&Remnant| it.verdict == Verdict::Prune && matches!(it.entry.object.evidence, Evidence::Unit(_));
+    let units: BTreeSet<_> = remnants.iter().filter(is_pruned_unit).map(|it| &it.entry.resource).collect();
+    for entry in ledger.entries.values_mut().filter(|entry| entry.departure(graph).is_some()) {
+        entry.notifies.retain(|notified| !units.contains(notified));
+    }
 }
 
 /// What [`decide`] does for a continued graph in which only these things differ, and no remnant is affected.

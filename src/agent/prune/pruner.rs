@@ -501,6 +501,15 @@ impl Pruner {
         has_removed || has_ended_secret
     }
 
+    /// Writes what the run has created, ahead of the next [`settle`](Self::settle). A plan that read the ledger without it
+    /// would take those things for pre-existing. Blocks.
+    pub(crate) fn record_creations(&self) {
+        if self.settle(None) {
+            self.running.lock().due_ms = Some(unix_ms());
+            self.creation_probe.has_news.notify_one();
+        }
+    }
+
     /// Whether a remnant grants access, and only its script can tell when that has ended.
     pub(crate) fn has_unseen_access(&self) -> bool {
         let running = self.running.lock();

@@ -290,8 +290,12 @@ fn state_and_text(
             let is_usual = *reason == ConfirmationReason::NoPruneKey
                 || (*reason == ConfirmationReason::NoEdit && entry.object.tree().is_some());
             let state = if grants_access { "still grants access" } else { "is kept" };
+            let other_remedy = match reason {
+                ConfirmationReason::OtherOptions => ". If you forgot them, apply the site again with them instead",
+                _ => "",
+            };
             let text = format!(
-                "{state} until you confirm its removal with `mgmt confirm`, because {}",
+                "{state} until you confirm its removal with `mgmt confirm`, because {}{other_remedy}",
                 confirmation_text(*reason, remnant)
             );
             (

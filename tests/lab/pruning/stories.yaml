@@ -170,6 +170,15 @@ access:
     says 0 root su bob -c 'sudo -n whoami'
 
 services:
+  a unit is retired with its files, which were edited before: |
+    unit() {
+      describe "svc: [{name: shop, state: running, startup: enabled}], file: [{path: /etc/systemd/system/shop.service,
+        notify: ['svc[shop]'], content: \"[Service]\nExecStart=sleep 1d\n[Install]\nWantedBy=$1.target\n\"}]"
+    }
+    unit multi-user; start_service; eventually is_settled
+    unit default; eventually says 0 '\[Install\] section says \(new graph' mgmt events
+    describe ''; eventually test ! -e /etc/systemd/system/shop.service
+    eventually is_settled; eventually prints '' remnants
   one instance of a unit is stopped: |
     workers() {
       apply "file: [{path: /etc/systemd/system/worker@.service, content: \"[Service]\nExecStart=sleep 1d\n[Install]\nWantedBy=multi-user.target\n\"}],

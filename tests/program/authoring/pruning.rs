@@ -482,6 +482,28 @@ $ mv graph.yaml moved.yaml; m apply moved.yaml; test ! -e b
 $ printf 'prune: site\nresources: {file: [{path: z, content: z}]}' >copy.yaml; m apply copy.yaml; test -e a
 > at another path
 
+# a second clone prunes one resource, however many entries that has
+$ mkdir s; touch s/1 s/2 s/3 s/4 s/5
+= a, b, {path: d/, source: s/, recurse: true}
+: a, b
+$ mv graph.yaml clone.yaml; m apply clone.yaml; test ! -e d/1
+!> at another path
+
+# the site's limit also holds with modules that wait for each other
+$ mkdir -p modules/one modules/two; echo 'resources: {file: [{path: HERE/1, content: x}]}' >modules/one/graph.yaml
+$ echo 'resources: {file: [{path: HERE/2, content: x}]}' >modules/two/graph.yaml
+$ printf 'prune: site\nmeta: {removals: 1}\nuse: [{module: one}, {module: two, after: [one]}]\n' >head
+$ (cat head; echo 'resources: {file: [{path: a, content: x}, {path: b, content: x}]}') >graph.yaml; m apply graph.yaml
+$ cp head graph.yaml; m apply graph.yaml; test -e a
+> `removals` limit allows
+
+# a line that moves out of its former scope leaves a remnant
+$ echo 'Match x' >f
+= ; line: [{name: n, path: f, line: Port 1, starts: Port}]
+= ; line: [{name: n, path: f, line: Port 1, starts: Port, above: Match}]
+= ; line: [{name: n, path: f, line: Port 2, starts: Port, above: Match}]
+> remnant line[n]
+
 # two graphs keep each other's work
 = a, b
 : a

@@ -92,6 +92,20 @@ fn status_shows_the_commit_and_an_outdated_checkout_is_a_warning() {
 }
 
 #[test]
+fn a_plan_right_after_an_apply_knows_what_the_apply_created() {
+    let (host, _agent) = host_with(SITE);
+    let tree = host.path("out/tree/").display().to_string();
+    host.write(
+        "work/graph.yaml",
+        &format!("prune: site\nresources: {{file: [{{path: {tree}, source: tree/, recurse: true}}]}}"),
+    );
+    host.shell("mkdir work/tree; touch work/tree/a work/tree/b");
+    host.ok("apply work --agent");
+    std::fs::remove_file(host.path("work/tree/a")).unwrap();
+    assert_has(&host.ok("plan work"), &["tree/a]: would be removed"]);
+}
+
+#[test]
 fn a_hotfix_in_the_active_site_is_reported_and_can_be_recovered() {
     let (host, _agent) = host_with(SITE);
     apply(&host, "one", 0);

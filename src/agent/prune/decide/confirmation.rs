@@ -16,7 +16,7 @@ pub(super) struct Edit<'a> {
     pub(super) graph: GraphNumber,
     /// Sorted.
     pub(super) leaving: &'a [String],
-    pub(super) size_before: usize,
+    pub(super) resources_before: usize,
     pub(super) adds_something: bool,
     pub(super) is_rollback: bool,
 }
@@ -105,6 +105,7 @@ impl Edit<'_> {
     fn shared_confirmation_reason(&self, ledger: &Ledger, host: &dyn HostView) -> Option<ConfirmationReason> {
         let (run, last) = (self.run, &ledger.graphs[&self.graph]);
         let resources: BTreeSet<_> = self.would_go(ledger).map(|entry| &entry.resource).collect();
+        let resources_leaving = super::count_resources(self.leaving.iter().map(|name| &ledger.entries[name]));
         let is_confirmed = matches!(run.occasion, Occasion::Labels | Occasion::Rollback) || self.is_rollback;
         let confirmation_reasons = [
             (run.completeness != Completeness::Complete, ConfirmationReason::Incomplete),
@@ -112,7 +113,7 @@ impl Edit<'_> {
             (!is_confirmed && last.inputs.options != run.inputs.options, ConfirmationReason::OtherOptions),
             (run.is_empty, ConfirmationReason::EmptyGraph),
             (
-                last.inputs.checkout != run.inputs.checkout && self.leaving.len() * 2 > self.size_before,
+                last.inputs.checkout != run.inputs.checkout && resources_leaving * 2 > self.resources_before,
                 ConfirmationReason::OtherCheckout,
             ),
             (!is_confirmed && !self.is_edited(&last.inputs, host), ConfirmationReason::NoEdit),

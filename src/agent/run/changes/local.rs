@@ -305,6 +305,7 @@ impl LocalChange {
     }
 
     fn close(&mut self, result: VersionResult) {
+        block_in_place(|| self.host.0.pruner.record_creations());
         let Some(outcome) = self.host.0.applies.close(result, std::mem::take(&mut self.findings)) else { return };
         if self.applies().store.route == ApplyRoute::Ssh {
             return;

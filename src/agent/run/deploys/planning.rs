@@ -246,6 +246,7 @@ impl AgentControlHandler {
             applied_as: graph.map(|it| Path::new(&absolute(&directory.path("site"))).join(it)),
             ..given
         };
+        block_in_place(|| self.pruner.record_creations());
         let (remnants, access) =
             block_in_place(|| prune::plan(&self.pruner.file, &mut assembled, (&site, &options), &self.host, &given))?;
         let mut plan = match &assembled.graph {

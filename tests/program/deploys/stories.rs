@@ -289,3 +289,26 @@ fn a_trial_outlives_a_crash_and_damaged_files_are_fetched_again() {
     fleet.anna.run("deploy continue").shows(5, &["lb1   rolled back to version 1"]);
     fleet.anna.run("deploy continue").shows(5, &["no host can apply the version"]);
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_host_that_missed_an_abort_rolls_back_after_a_newer_deploy() {
+    let mut fleet = LocalFleet::start(&[("web1", ""), ("web2", "")]);
+    fleet.deploy_motd("one");
+    fleet.write_motd(&fleet.anna, "two");
+    fleet.anna.run("deploy site --first web1 --stop-after canary");
+    assert_eq!(fleet.read("web1", "motd").unwrap(), "two");
+    fleet.hosts.get("web1").kill();
+    fleet.anna.run("deploy abort").shows(0, &["web1 will roll back"]);
+    // The newer version fails on that host, which must not return to the aborted one.
+    fleet.write_site(
+        "  file: [{name: motd, path: 'HERE/motd', content: three}]\n  exec: [{name: e, cmd: 'false', hosts: [web1]}]\n",
+    );
+    fleet.anna.run("deploy site --first lb1").shows(0, &["Deploy complete"]);
+    fleet.hosts.get("web1").restart();
+    let status = || fleet.recipe("web1").run_command(["status", "--check"]).out;
+    fleet.wait_until("web1 has tried version 3", || status().contains("rolled back to version"));
+    assert!(status().contains("rolled back to version 1"), "{}", status());
+    assert_eq!(fleet.read("web1", "motd").unwrap(), "one");
+}

@@ -76,8 +76,14 @@ impl SiteOffer {
     /// The operator whose signed command takes back the version that the host tries or has confirmed. A command about
     /// the newest version also takes back the earlier ones that are not done.
     pub fn aborted_by(&self, state: &HostDeployState) -> Option<String> {
+        let mut commands = self.rollout.abort.iter().chain(&self.rollout.earlier_aborts);
+        commands.find_map(|command| self.signer_of_abort(command, state))
+    }
+
+    /// `None` unless the command is a valid abort of the host's version.
+    fn signer_of_abort(&self, command: &SignedText, state: &HostDeployState) -> Option<String> {
         let version = state.active().filter(|_| state.verification.is_some() || state.rollback_targets.is_some())?;
-        let command = Signed::<OperatorCommand>::try_from(self.rollout.abort.clone()?).ok()?;
+        let command = Signed::<OperatorCommand>::try_from(command.clone()).ok()?;
         let OperatorAction::Decide { manifest, decision: DeployDecision::RollBack, .. } = command.action else {
             return None;
         };

@@ -33,6 +33,8 @@ use super::task::{HostPresence, step_transaction};
 const SITES_MAX: usize = 16;
 /// The newest manifests that stay in the store, besides that of the version that is done.
 const MANIFESTS_KEPT: usize = 20;
+/// Every host reads these with each step of a rollout.
+const EARLIER_ABORTS_KEPT: usize = 4;
 /// The signed commands that are kept for the labels of one host. One goes when later ones have changed all its labels.
 const LABEL_COMMANDS_MAX: usize = 32;
 /// A transaction fails if the leader has decided a step meanwhile.
@@ -156,6 +158,9 @@ fn version_transaction(
     let mut earlier = rollout.earlier.clone();
     earlier.extend(done.map(|done| (done, RolloutState::Done)).into_iter().chain([(rollout.number, rollout.state)]));
     earlier.retain(|number, _| manifests.contains_key(number) && *number != manifest.number);
+    let mut earlier_aborts = rollout.earlier_aborts;
+    earlier_aborts.extend(rollout.abort);
+    earlier_aborts.drain(..earlier_aborts.len().saturating_sub(EARLIER_ABORTS_KEPT));
     then.push(put_record(records.site, &format!("m/{}", manifest.number), manifest));
     then.push(put_record(
         records.site,
@@ -165,6 +170,7 @@ fn version_transaction(
             state: RolloutState::InProgress,
             done,
             earlier,
+            earlier_aborts,
             logins,
             ..Rollout::default()
         },

@@ -15,8 +15,7 @@ pub struct StateDisk<'p> {
 
 impl<'p> StateDisk<'p> {
     /// What to do about a shortage.
-    pub const REMEDY: &'static str =
-        "free some space: a host with less cannot become a master, and deploys may have to wait";
+    pub const REMEDY: &'static str = "free some space: mgmt needs it for backups and, in a mesh, to become a master";
 
     /// The directory need not exist yet.
     pub fn measure(state_dir: &'p Path) -> io::Result<Self> {

@@ -4,6 +4,8 @@
 
 use mgmt_base::host_name;
 
+use crate::ssh::worker::PROGRAM_LINK;
+
 /// With more hosts, a command has a placeholder for them.
 const HOSTS_NAMED_MAX: usize = 4;
 
@@ -35,7 +37,7 @@ pub fn remote_form(text: &str, hosts: &[&str]) -> String {
 pub fn ssh_form(text: &str) -> String {
     text.replace("`mgmt confirm`", "`mgmt prune`")
         .replace("`mgmt prune", "`mgmt prune --ssh HOSTS")
-        .replace("`mgmt undo ", "`ssh HOST sudo mgmt undo ")
+        .replace("`mgmt undo ", &format!("`ssh HOST sudo {PROGRAM_LINK} undo "))
 }
 
 /// What replaces `mgmt` in front of this text.
@@ -92,7 +94,7 @@ mod tests {
     fn advice_about_remnants_names_the_host_over_ssh() {
         assert_eq!(
             ssh_form("`mgmt prune`, `mgmt prune --keep /a`, `mgmt undo /a`"),
-            "`mgmt prune --ssh HOSTS`, `mgmt prune --ssh HOSTS --keep /a`, `ssh HOST sudo mgmt undo /a`"
+            "`mgmt prune --ssh HOSTS`, `mgmt prune --ssh HOSTS --keep /a`, `ssh HOST sudo /var/lib/mgmt/.ssh/mgmt undo /a`"
         );
     }
 

@@ -2,6 +2,7 @@
 
 use mgmt_base::diagnostic::{Escaped, Severity};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::deploy_settings::DeploySettings;
 use mgmt_site::host_choice::HostSelector;
 use mgmt_site::host_choice::review::{KnownHosts, SitePatterns, UnmatchedPattern};
 
@@ -13,6 +14,10 @@ pub(crate) fn check_selector(
     exit: Exit,
 ) -> Result<(), Failure> {
     report(known.review_selector(place, selector), exit)
+}
+
+pub(crate) fn check_health_checks(known: &KnownHosts, settings: &DeploySettings) -> Result<(), Failure> {
+    report(known.review_health_checks(settings), Exit::Graph)
 }
 
 /// Checks the patterns that hosts have found while they planned a site. An older host gives `None`.

@@ -33,11 +33,23 @@ impl CheckFailure {
 /// # Errors
 /// The command failed, or took too long.
 pub async fn run_check(check: &str) -> Result<(), CheckFailure> {
+    let log =
+        |failure: &CheckFailure| tracing::warn!("the check `{}` failed: {}", Escaped(check), Escaped(&failure.output));
+    run_quietly(check).await.inspect_err(log)
+}
+
+/// Runs a check before a change, when a failure may be expected.
+pub(crate) async fn passes_before_change(check: &str) -> bool {
+    let Err(failure) = run_quietly(check).await else { return true };
+    tracing::info!("before the change, {}", Escaped(&failure.with_output()));
+    false
+}
+
+async fn run_quietly(check: &str) -> Result<(), CheckFailure> {
     match Tool::new("sh").args(["-c", check]).within(CHECK_TIMEOUT).run().await {
         Ok(output) if output.status.success() => Ok(()),
         Ok(result) => {
             let output = blank_secrets(&result.last_lines()).into_owned();
-            tracing::warn!("the check `{}` failed: {}", Escaped(check), Escaped(&output));
             Err(CheckFailure { summary: format!("the check `{check}` failed ({})", result.status), output })
         }
         Err(fault) => {

@@ -230,12 +230,12 @@ impl HostDeploys {
         let offer = self.offer.lock().clone();
         let state = self.state.lock();
         let done = state.missed_version().filter(|_| self.applies_versions)?;
+        let waits = offer.filter(|offer| offer.number >= done && offer.stage == HostStage::Waiting);
+        let why = waits.map(|offer| offer.why);
         Some(match state.runs.as_ref().map(|runs| runs.number) {
-            Some(runs) if !state.refuses(done) => {
-                let waits = offer.filter(|offer| offer.number >= done && offer.stage == HostStage::Waiting);
-                HostCondition::LeftBehind { done, runs, why: waits.map(|offer| offer.why) }
-            }
-            runs => HostCondition::lacks_version(done, runs),
+            Some(runs) if state.refuses(done) => HostCondition::OlderVersion { done, runs },
+            Some(runs) => HostCondition::LeftBehind { done, runs, why },
+            None => HostCondition::NoVersion { done, why },
         })
     }
 

@@ -12,7 +12,7 @@ use mgmt_site::site_files::{is_graph_member, list_directory};
 use serde::{Deserialize, Serialize};
 
 use super::terms::ApplyTerms;
-use crate::change::checks::run_check;
+use crate::change::checks::passes_before_change;
 
 /// Without `deploy.limit`, a change that can be rolled back fails if it is still being applied after this time.
 const DEFAULT_LIMIT: Duration = Duration::from_secs(30 * 60);
@@ -69,7 +69,7 @@ impl SitePolicy {
             return self.checks.iter_mut().for_each(|check| check.is_excused = true);
         }
         for check in self.checks.iter_mut().filter(|check| check.before) {
-            check.is_excused = run_check(&check.command).await.is_err();
+            check.is_excused = !passes_before_change(&check.command).await;
         }
         if !self.checks.iter().any(|check| check.is_excused) {
             return;
@@ -78,7 +78,7 @@ impl SitePolicy {
         // A check that replaces a passing one, for example with another port, cannot be expected to pass beforehand.
         let mut replaces_passing_check = false;
         for replaced in previous.checks.iter().filter(|check| !self.has_check(&check.command)) {
-            replaces_passing_check |= run_check(&replaced.command).await.is_ok();
+            replaces_passing_check |= passes_before_change(&replaced.command).await;
         }
         if replaces_passing_check {
             let new = self.checks.iter_mut().filter(|check| !previous.has_check(&check.command));

@@ -53,8 +53,10 @@ pub enum HostCondition {
     /// Why the settings or the pauses cannot be used.
     Unreadable(String),
     GraphRefused(String),
+    /// It runs no version at all, for this reason if it knows one.
     NoVersion {
         done: u64,
+        why: Option<String>,
     },
     /// It has gone back from the version that is done.
     OlderVersion {
@@ -91,7 +93,7 @@ pub enum HostCondition {
 
 impl HostCondition {
     pub fn lacks_version(done: u64, runs: Option<u64>) -> Self {
-        runs.map_or(Self::NoVersion { done }, |runs| Self::OlderVersion { done, runs })
+        runs.map_or(Self::NoVersion { done, why: None }, |runs| Self::OlderVersion { done, runs })
     }
 
     pub fn of_mesh(mesh: &MeshStatus) -> Option<Self> {
@@ -133,11 +135,11 @@ impl fmt::Display for HostCondition {
             | Self::DeployWarning(text)
             | Self::LowDisk(text)
             | Self::Warning(text) => f.write_str(text),
-            Self::NoVersion { done } => write!(
-                f,
-                "version {done} was deployed, but this host runs no version. The agent retries automatically; run \
-                 `mgmt recheck` to retry now"
-            ),
+            Self::NoVersion { done, why } => {
+                write!(f, "version {done} was deployed, but this host runs no version. ")?;
+                f.write_str("The agent retries automatically; run `mgmt recheck` to retry now")?;
+                why.iter().try_for_each(|why| write!(f, ". Cause: {why}"))
+            }
             Self::OlderVersion { done, runs } => {
                 write!(
                     f,

@@ -43,7 +43,7 @@ fn resource_reasons(verdict: &Verdict<'_>, grade: Grade) -> impl Iterator<Item =
         names.sort();
         let remedy = match state {
             _ if grade == Grade::Critical => "",
-            VertexState::Paused => " (to end the pause, run `mgmt resume`)",
+            VertexState::Paused => " (to end the pause, run `mgmt resume TARGET`)",
             VertexState::WouldChange if !only_warns => {
                 " (see `mgmt plan`, then fix the cause, or remove `noop` if it is set)"
             }

@@ -219,7 +219,8 @@ fn fact_lines(name: Option<&str>, value: &Value) -> Vec<String> {
 }
 
 fn pause_lines(summary: String, kept: &[String]) -> Vec<String> {
-    let kept = kept.iter().map(|pause| format!("local pause left unchanged: {pause}"));
+    let kept =
+        kept.iter().map(|pause| format!("local pause left unchanged: {pause}. To end it, run `mgmt resume TARGET`"));
     [summary].into_iter().chain(kept).collect()
 }
 

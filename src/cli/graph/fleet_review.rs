@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_base::plural::{counted, some_of};
 use mgmt_site::assemble::AssembledGraph;
+use mgmt_site::deploy_settings::DeploySettings;
 use mgmt_site::document;
 use mgmt_site::fleet::Fleet;
 use mgmt_site::host_choice::review::SitePatterns;
@@ -18,6 +19,7 @@ use super::operators::{OPERATORS_FILE, read_operators};
 #[derive(Default)]
 pub(super) struct FleetReview {
     patterns: SitePatterns,
+    deploy_settings: DeploySettings,
     value_files: BTreeSet<PathBuf>,
     /// The hosts of each secret file.
     secrets: BTreeMap<PathBuf, Vec<String>>,
@@ -26,6 +28,7 @@ pub(super) struct FleetReview {
 impl FleetReview {
     pub(super) fn add(&mut self, host: &str, AssembledGraph { expansion, problems, .. }: &AssembledGraph) {
         self.patterns.merge(expansion.host_patterns(problems));
+        self.deploy_settings = expansion.deploy_settings();
         self.value_files.extend(expansion.host_value_files.iter().cloned());
         expansion
             .secret_files
@@ -38,7 +41,10 @@ impl FleetReview {
         let shown = |path: &Path| path.strip_prefix(&site.options.directory).unwrap_or(path).display().to_string();
         let (mut warnings, has_all_hosts) = (Vec::new(), has_all_hosts && fleet.silent.is_empty());
         if has_all_hosts {
-            let unmatched = mgmt_fleet::patterns::log_notes(fleet.known_hosts().review_site(&self.patterns));
+            let known = fleet.known_hosts();
+            let mut unmatched = known.review_site(&self.patterns);
+            unmatched.extend(known.review_health_checks(&self.deploy_settings));
+            let unmatched = mgmt_fleet::patterns::log_notes(unmatched);
             warnings.extend(unmatched.into_iter().map(|it| it.message));
             for file in self.unread_value_files(site) {
                 warnings.push(format!(

@@ -285,7 +285,8 @@ impl<'a> SecretTool<'a> {
             return Err(failure(
                 Exit::Failed,
                 path,
-                "no layer uses a secret file for a known host: specify the files to rekey",
+                "no layer uses a secret file for a known host: specify the files to rekey, or add --ssh HOSTS for hosts \
+                 without an agent",
             ));
         }
         // No file is written before all can be.

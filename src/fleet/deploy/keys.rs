@@ -159,7 +159,11 @@ pub fn remove(name: &str, stolen: bool, args: &KeyChangeArgs, yes: bool, console
         list.keys.retain(|listed| listed.key != *key);
         list.confirms = list.confirms.filter(|_| !stolen);
     };
-    change(session, args, console, remove).map(drop)
+    change(session, args, console, remove)?;
+    if stolen {
+        console.line("Next, deploy your site again, because the thief may have signed the current version.")?;
+    }
+    console.line("If this key can also log in over SSH, as a CI key does, delete it from the hosts' authorized_keys.")
 }
 
 pub fn renew(args: &KeyChangeArgs, console: &dyn Console) -> Result<(), Failure> {

@@ -20,7 +20,6 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::some_of;
-use mgmt_site::host_choice::review::KnownHosts;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -200,16 +199,6 @@ fn plan_host(
     Ok((plan, sender))
 }
 
-/// A mistyped selector would silently turn its health check off.
-fn check_health_check_hosts(known: &KnownHosts, folder: &SiteFolder) -> Result<(), Failure> {
-    for check in read_settings(folder, true)?.checks.into_iter().flatten() {
-        let Some(hosts) = check.hosts else { continue };
-        let hosts = hosts.parse().map_err(|why| Failure::new(Exit::Graph, format!("deploy: checks: hosts: {why}")))?;
-        patterns::check_selector(known, &format!("the check `{}`", check.cmd), &hosts, Exit::Graph)?;
-    }
-    Ok(())
-}
-
 /// The warnings and notes about remnants, each with its title.
 fn remarks(list: &RemnantList, host: &Survey) -> Vec<(&'static str, String)> {
     let for_operator =
@@ -237,7 +226,7 @@ impl SshRun {
         }
         patterns::check_site(&known, hosts.iter_mut().map(|host| host.plan.summary.patterns.take()))?;
         if !hosts.is_empty() {
-            check_health_check_hosts(&known, &site.folder)?;
+            patterns::check_health_checks(&known, &read_settings(&site.folder, true)?)?;
         }
         Ok(Self { access, hosts, setbacks })
     }

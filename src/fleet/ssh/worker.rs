@@ -26,6 +26,7 @@ use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, Worke
 use commands::{Applier, HostCommands};
 use lock::HostLock;
 use network::Echoes;
+pub(crate) use places::PROGRAM_LINK;
 use places::{host_dir_of, remove_old_programs};
 use site::StagedSite;
 
@@ -67,7 +68,11 @@ pub fn serve(task: WorkerTask<'_>, commands: &dyn HostCommands, out: &mut dyn Wr
     if let Err(error) = remove_old_programs() {
         tracing::warn!("cannot remove older mgmt binaries: {error}");
     }
-    let (mut worker, lines) = (Worker::default(), read_lines());
+    if let Err(error) = places::link_program() {
+        tracing::warn!("cannot create {PROGRAM_LINK}: {error}");
+    }
+    let mut worker = Worker::default();
+    let lines = read_lines();
     while let Ok(line) = lines.recv_timeout(HEARTBEAT_INTERVAL * SILENT_BEATS_MAX) {
         if !line.trim().is_empty() {
             // The error of the parser could quote a token.

@@ -6,6 +6,7 @@ use mgmt_base::diagnostic::{Printable, Severity, closest_word};
 use serde::{Deserialize, Serialize};
 
 use super::{HostEffect, HostLabels, HostPattern, HostSelector, name_matches, parse_entry};
+use crate::deploy_settings::{DeploySettings, SiteCheck};
 
 /// The entries of all `hosts` of a site as they are written, each with its first place.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +71,18 @@ impl KnownHosts {
             unmatched.push(UnmatchedPattern { severity: Severity::Warning, message });
         }
         unmatched
+    }
+
+    /// Reviews the `hosts` of the health checks. A typo there would turn a check off.
+    pub fn review_health_checks(&self, settings: &DeploySettings) -> Vec<UnmatchedPattern> {
+        let review = |check: &SiteCheck| {
+            let place = format!("the check `{}`", check.cmd);
+            match check.hosts.as_deref().unwrap_or("*").parse() {
+                Ok(selector) => self.review_selector(&place, &selector),
+                Err(why) => vec![UnmatchedPattern { severity: Severity::Error, message: format!("{place}: {why}") }],
+            }
+        };
+        settings.checks.iter().flatten().flat_map(review).collect()
     }
 
     /// Reviews the entries of a site.

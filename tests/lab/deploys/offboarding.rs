@@ -141,3 +141,16 @@ fn a_key_that_is_added_back_during_verification_is_revoked_again() {
     host.deploy_site("").shows(0, &["All hosts run version 2"]);
     assert_eq!(host.sh("ls /run/removed; cat ~bela/.ssh/authorized_keys"), "/run/removed\n");
 }
+
+#[test]
+fn a_deployed_rollback_keeps_access_that_is_older_than_mgmt() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let host = deploying_host();
+    host.sh("useradd -m -G adm bela");
+    let motd = "  file: [{path: /etc/motd, content: new}]\n";
+    deploy(&host, &format!("{motd}prune: shop\n")).expect_code(0);
+    deploy(&host, &format!("{motd}{}prune: shop\n", MEMBER.replace("}]", ", append: true}]"))).expect_code(0);
+    let rollback = host.sh("HOME=/srv/anna mgmt deploy rollback 1 --yes 2>&1");
+    assert!(!rollback.contains("would be removed"), "{rollback}");
+    assert_eq!(host.sh(ACCESS), "bela adm expires=\n");
+}

@@ -84,7 +84,7 @@ fn the_result_of_a_disturbed_apply_is_the_real_one() {
 fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let hosts = SshHosts::boot(&["a", "b"], &["sudo", "dash"]);
-    let (a, b, on_a) = (&hosts["a"], &hosts["b"], "$(ls /var/lib/mgmt/.programs/*)");
+    let (a, b, on_a) = (&hosts["a"], &hosts["b"], "/var/lib/mgmt/.ssh/mgmt");
     a.sh("hostname debian; echo old >/etc/motd");
     hosts.write_site("resources: {file: [{path: /etc/motd, source: motd}]}");
     hosts.laptop.write("/srv/site/motd", "one\n");

@@ -173,3 +173,13 @@ fn a_job_with_a_restricted_key_tests_its_own_connection() {
     hosts.write_site("resources: {file: [{path: /etc/motd, content: two}]}");
     hosts.expect("mgmt deploy /srv/site --soak 0.1s --via b --via-command 'env mgmt'", 0, &["test passed on b\n"]);
 }
+
+#[test]
+fn a_certain_lockout_that_no_login_can_test_needs_consent() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = enrolled(&["a"]);
+    let port = "file: [{path: /etc/ssh/sshd_config.d/00-port.conf, content: Port 2222}]";
+    deploy(&hosts, port, "--yes", 65, &["nothing was changed: on a, after its next restart", "--accept-lockout"]);
+    assert_eq!(hosts["a"].read("/etc/ssh/sshd_config.d/00-port.conf"), None);
+    deploy(&hosts, port, "--yes --accept-lockout", 0, &[]);
+}

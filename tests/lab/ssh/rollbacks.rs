@@ -156,3 +156,48 @@ fn a_revocation_stays_unless_other_changes_fail() {
     let output = hosts.expect(&apply, 1, &["rolled back on a", "revoked access is back: carl ("]);
     assert!(!output.contains("user[carl]."), "{output}");
 }
+
+#[test]
+fn an_apply_over_ssh_takes_earlier_and_later_applies_into_account() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a"], &[]);
+    let a = &hosts["a"];
+    let apply = format!("{APPLY} --rollback --soak 0");
+    let write = |motd: &str, command: &str| {
+        hosts.write_site(&format!(
+            "resources: {{file: [{{path: /etc/motd, content: {motd}}}], exec: [{{name: e, cmd: '{command}'}}]}}"
+        ));
+    };
+
+    // An earlier failure is excused only while its declaration stays the same.
+    write("one", "false");
+    hosts.expect(APPLY, 1, &["exec[e]"]);
+    write("two", "false");
+    hosts.expect(&apply, 1, &["exec[e]"]);
+    write("three", "false again");
+    hosts.expect(&apply, 1, &["rolled back on a"]);
+    assert_eq!(a.read("/etc/motd").unwrap(), "two");
+
+    // An outdated checkout and a mistyped selector are warnings.
+    let commit = "git -C /srv/site add .; git -C /srv/site -c user.name=a -c user.email=a@b commit -qm edit";
+    write("one", "true");
+    hosts.expect(&format!("git init -q /srv/site; {commit}; git clone -q /srv/site /srv/old"), 0, &[]);
+    hosts.write_site(
+        "deploy: {checks: [{cmd: 'true', hosts: role=wbe}]}\nresources: {file: [{path: /etc/motd, content: two}]}",
+    );
+    hosts.expect(&format!("{commit}; {apply}"), 0, &["the check `true`", "'role=wbe' matches no host"]);
+    hosts.expect("mgmt plan /srv/old --ssh a", 0, &["your checkout lacks commit"]);
+
+    // A killed apply is not rolled back over a later local one.
+    let check = "deploy: {checks: [{cmd: 'touch /run/checking; sleep 50', before: false}]}";
+    hosts.write_site(&format!("{check}\nresources: {{file: [{{path: /etc/motd, content: killed}}]}}"));
+    hosts.start("apply", &apply);
+    a.wait_for("ls /run/checking", "/run/checking\n");
+    hosts.expect("kill -KILL $(cat apply.pid); pkill -x ssh", 0, &[]);
+    a.sh("systemctl kill -s KILL mgmt-apply");
+    a.write("/srv/local.yaml", "resources: {file: [{path: /etc/motd, content: local}]}");
+    a.wait_for("/var/lib/mgmt/.ssh/mgmt apply /srv/local.yaml 2>&1", "will no longer be rolled back");
+    hosts.write_site("resources: {file: [{path: /etc/issue, content: other}]}");
+    hosts.expect(&apply, 0, &["1 changed"]);
+    assert_eq!(a.read("/etc/motd").unwrap(), "local");
+}

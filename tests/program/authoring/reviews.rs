@@ -43,6 +43,7 @@ values: {port: 80}
 layers:
 - {hosts: [wbe2, 'web*', '!role=db'], values: {port: 1}}
 - {file: "values/{{ host }}.yaml", optional: true}
+deploy: {checks: [{cmd: 'true', hosts: wbe1}]}
 resources: {noop: [{name: a, comment: "{{ facts.cpus + 1 }}"}]}
 == fleet.yaml
 hosts: {web1: &usual {cpus: 2}, web2: {<<: *usual}}
@@ -57,10 +58,11 @@ port: 3"#,
         &[
             "graph.yaml:3: 'wbe2' matches no host",
             "'role=db' matches no host",
+            "the check `true`: 'wbe1' matches no host",
             "values/Web2.yaml is not used by any host",
         ],
     );
-    assert_eq!(errors.lines().count(), 3, "{errors}");
+    assert_eq!(errors.lines().count(), 4, "{errors}");
     site.edit("fleet.yaml", "cpus: 2", "cpus: '2'");
     assert_has(&site.ends(65, "validate --all-hosts --mesh fleet.yaml .").err, &["'cpus' must be a number"]);
 }

@@ -48,6 +48,11 @@ pub(crate) fn with_reload(mut built: BuiltResource, host: &Arc<HostServices>) ->
     built
 }
 
+/// Whether the resource manages a unit file or a drop-in of systemd.
+pub fn is_unit_file(resource: &AnyResource) -> bool {
+    (&**resource as &dyn Any).is::<UnitFileResource>()
+}
+
 fn access_config(resource: &AnyResource) -> Option<&AccessConfigResource> {
     (&**resource as &dyn Any).downcast_ref()
 }

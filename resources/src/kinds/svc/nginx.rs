@@ -49,8 +49,8 @@ impl NginxWorkers {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(Fault::new(
-            "nginx rejected the new configuration, and still runs the old one; its next restart would fail. Its error \
-             log has the reason, usually /var/log/nginx/error.log",
+            "nginx rejected the new configuration, and still runs the old one. Its error log has the reason, usually \
+             /var/log/nginx/error.log. A restart helps only if nginx itself holds the address that is in use",
         ))
     }
 }

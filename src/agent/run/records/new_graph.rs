@@ -9,6 +9,7 @@ use std::sync::Arc;
 use mgmt_engine::report::{Report, ReportKind};
 use mgmt_engine::resource::Cause;
 use mgmt_engine::{Graph, Id};
+use mgmt_resources::kinds::file_readers::is_unit_file;
 use mgmt_resources::traits::Subject;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,7 +25,8 @@ struct Window {
 }
 
 impl Window {
-    /// A unit that stops after its predecessor changed has probably crashed, so that stays drift.
+    /// A unit that stops after its predecessor changed has probably crashed, so that stays drift, unless the
+    /// predecessor is a unit file, which also decides how the unit is enabled.
     fn expect_successors(&mut self, id: &Id) {
         let Some(number) = self.graph.number(id) else { return };
         let edges = self.edges.get_or_insert_with(|| {
@@ -35,7 +37,8 @@ impl Window {
         let first = edges.partition_point(|(from, _)| *from < number);
         let successors = edges[first..].iter().take_while(|(from, _)| *from == number);
         let ids = successors.map(|(_, to)| &self.graph.vertices()[*to].id);
-        self.expected.extend(ids.filter(|id| subject_of(id) != Subject::Unit).cloned());
+        let is_unit_file = is_unit_file(&self.graph.vertices()[number].resource);
+        self.expected.extend(ids.filter(|id| is_unit_file || subject_of(id) != Subject::Unit).cloned());
     }
 }
 

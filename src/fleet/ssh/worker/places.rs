@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Clock;
-use mgmt_host::system::files::{ignore_missing, paths_in};
+use mgmt_host::system::files::{create_private_directories, ignore_missing, paths_in};
 
 pub(super) const PREFIX: &str = "/var/lib/mgmt";
 /// For the locks, copies of sites that are not applied yet, and the results of runs.
 pub(super) const WORK_DIRECTORY: &str = "/var/lib/mgmt/.ssh";
+/// A link to the binary of the latest session, for hosts on which mgmt is not installed.
+pub(crate) const PROGRAM_LINK: &str = "/var/lib/mgmt/.ssh/mgmt";
 /// Results, and what a killed worker or upload has left, are removed after this time.
 const KEPT_TIME: Duration = Duration::from_secs(86_400);
 
@@ -27,6 +29,16 @@ pub(super) fn remove_old_directories() -> io::Result<()> {
     let mut old =
         paths_in(Path::new(WORK_DIRECTORY))?.into_iter().filter(|path| path.is_dir() && age(path) > KEPT_TIME);
     old.try_for_each(|path| ignore_missing(std::fs::remove_dir_all(path)))
+}
+
+pub(super) fn link_program() -> io::Result<()> {
+    let own = std::env::current_exe()?;
+    if std::fs::read_link(PROGRAM_LINK).is_ok_and(|target| target == own) {
+        return Ok(());
+    }
+    create_private_directories(Path::new(WORK_DIRECTORY))?;
+    let link = tempfile::Builder::new().make_in(WORK_DIRECTORY, |path| std::os::unix::fs::symlink(&own, path))?;
+    Ok(link.persist(PROGRAM_LINK).map(drop)?)
 }
 
 /// Keeps this program and the newest other one.

@@ -112,7 +112,8 @@ impl SshdSearch<'_> {
             if is_accident && !self.config.is_effective(setting) {
                 let text = format!(
                     "{} at {}:{} is inside a `Match` block, so it does not apply to other connections. Move the line, \
-                     or the `Include` of its file, above the first `Match`. For a `line` resource, set `above: 'Match '`",
+                     or the `Include` of its file, above the first `Match`. For a `line` resource, set `above: 'Match '`, \
+                     apply, and then delete this line",
                     setting.spelling,
                     setting.file.display(),
                     setting.line

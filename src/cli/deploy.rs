@@ -77,6 +77,7 @@ pub(super) fn label(args: &LabelArgs) -> Result<Exit, Failure> {
         changes: label::checked_changes(&args.changes)?,
         plan: args.plan,
         yes: args.yes,
+        accept_lockout: args.accept_lockout,
     };
     label::change(&mut SiteSession::open(&args.operator, None)?, &request, &StandardStreams::default())
 }

@@ -2,7 +2,6 @@
 
 use mgmt_base::diagnostic::{Escaped, Severity};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_site::deploy_settings::DeploySettings;
 use mgmt_site::host_choice::HostSelector;
 use mgmt_site::host_choice::review::{KnownHosts, SitePatterns, UnmatchedPattern};
 
@@ -14,10 +13,6 @@ pub(crate) fn check_selector(
     exit: Exit,
 ) -> Result<(), Failure> {
     report(known.review_selector(place, selector), exit)
-}
-
-pub(crate) fn check_health_checks(known: &KnownHosts, settings: &DeploySettings) -> Result<(), Failure> {
-    report(known.review_health_checks(settings), Exit::Graph)
 }
 
 /// Checks the patterns that hosts have found while they planned a site. An older host gives `None`.
@@ -43,7 +38,7 @@ pub fn log_notes(unmatched: Vec<UnmatchedPattern>) -> Vec<UnmatchedPattern> {
     others
 }
 
-fn report(unmatched: Vec<UnmatchedPattern>, exit: Exit) -> Result<(), Failure> {
+pub(crate) fn report(unmatched: Vec<UnmatchedPattern>, exit: Exit) -> Result<(), Failure> {
     let (errors, warnings): (Vec<_>, _) =
         log_notes(unmatched).into_iter().partition(|it| it.severity == Severity::Error);
     warnings.iter().for_each(|warning| tracing::warn!("{}", Escaped(&warning.message)));

@@ -1,12 +1,15 @@
 //! The key `deploy` of a graph file: how the versions of its site are tried.
 
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::{GraphProblem, suggest_word};
 use mgmt_base::time::parse_seconds;
 
-use crate::document::{YamlNode, YamlValue};
+use crate::document::{self, YamlNode, YamlValue};
 use crate::host_choice::difference_from_list;
+use crate::site_files::{is_graph_member, list_directory};
 
 /// The keys below `deploy`.
 pub const DEPLOY_KEYS: [&str; 10] =
@@ -66,6 +69,29 @@ impl SiteCheck {
 }
 
 impl DeploySettings {
+    /// Reads the key from a graph file, or from each file of a drop-in directory that has it. Loading the graph reports
+    /// what is wrong with those files.
+    ///
+    /// # Errors
+    /// The directory cannot be listed.
+    pub fn of_graph(graph: &Path) -> io::Result<Vec<Self>> {
+        if !graph.is_dir() {
+            return Ok(Vec::from_iter(Self::of_file(graph)));
+        }
+        let files = list_directory(graph)?;
+        Ok(files.iter().filter(|file| is_graph_member(file)).filter_map(|file| Self::of_file(file)).collect())
+    }
+
+    fn of_file(file: &Path) -> Option<Self> {
+        let bytes = document::read(file).ok()?;
+        // Parsing a large graph once more would slow down every apply.
+        if !document::decode(&bytes).ok()?.contains("deploy") {
+            return None;
+        }
+        let document = document::parse(&bytes).ok()?;
+        Some(Self::read(document.root().get("deploy")?).0)
+    }
+
     /// Reads the value of the key, and returns its problems too.
     pub fn read(node: YamlNode<'_>) -> (Self, Vec<GraphProblem>) {
         let (mut settings, mut problems) = (Self::default(), Vec::new());

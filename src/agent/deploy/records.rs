@@ -106,8 +106,8 @@ pub struct Rollout {
     #[serde(rename = "back")]
     pub abort: Option<SignedText>,
     /// Those commands for the last few earlier versions. A host that was offline may still run one of them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub earlier_aborts: Vec<SignedText>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_aborts: BTreeMap<u64, SignedText>,
     /// The last state of each earlier rollout. One that is still in progress or halted here was replaced by a newer
     /// version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

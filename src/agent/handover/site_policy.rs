@@ -1,14 +1,12 @@
 //! The part of a site's `deploy` key that also holds for `mgmt apply --agent` and `--ssh`: health checks, undo commands
 //! and the time limit.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_site::deploy_settings::DeploySettings;
-use mgmt_site::document;
 use mgmt_site::host_choice::{HostLabels, HostSelector};
-use mgmt_site::site_files::{is_graph_member, list_directory};
 use serde::{Deserialize, Serialize};
 
 use super::terms::ApplyTerms;
@@ -39,7 +37,7 @@ pub(crate) struct SitePolicy {
 impl SitePolicy {
     /// Blocks. Loading the graph reports what else is wrong with the file.
     pub(crate) fn read(graph: &Path, host: &str, labels: &HostLabels) -> Result<Self, Failure> {
-        let settings = graph_files(graph)?.iter().filter_map(|file| read_settings(file)).collect::<Vec<_>>();
+        let settings = DeploySettings::of_graph(graph).map_err(|error| Failure::path("read", graph, &error))?;
         if settings.len() > 1 {
             return Err(Failure::new(Exit::Graph, "several files of the graph have the key `deploy`: keep one"));
         }
@@ -89,23 +87,4 @@ impl SitePolicy {
     fn has_check(&self, command: &str) -> bool {
         self.checks.iter().any(|check| check.command == command)
     }
-}
-
-/// Any one file of a drop-in directory may have the key.
-fn graph_files(graph: &Path) -> Result<Vec<PathBuf>, Failure> {
-    if !graph.is_dir() {
-        return Ok(vec![graph.to_owned()]);
-    }
-    let files = list_directory(graph).map_err(|error| Failure::path("read", graph, &error))?;
-    Ok(files.into_iter().filter(|file| is_graph_member(file)).collect())
-}
-
-fn read_settings(graph: &Path) -> Option<DeploySettings> {
-    let bytes = document::read(graph).ok()?;
-    // Parsing a large graph once more would slow down every apply.
-    if !document::decode(&bytes).ok()?.contains("deploy") {
-        return None;
-    }
-    let document = document::parse(&bytes).ok()?;
-    Some(DeploySettings::read(document.root().get("deploy")?).0)
 }

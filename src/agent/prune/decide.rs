@@ -71,8 +71,10 @@ pub(super) fn decide<'d>(
     let (chosen, described) = choose(objects);
     let is_rollback = graphs::follow_version(ledger, run);
     let graph = graphs::identify(ledger, run, &described);
-    let resources_before = count_resources(ledger.entries.values().filter(|it| it.is_described_by(graph)));
-    let resources_before = resources_before + ledger.unloaded_of(graph);
+    // One resource may have many entries: a user has one for each key and group.
+    let described_before = ledger.entries.values().filter(|it| it.is_described_by(graph));
+    let resources_before =
+        BTreeSet::from_iter(described_before.map(|it| &it.resource)).len() + ledger.unloaded_of(graph);
     if run.completeness != Completeness::Partial {
         rename_lines(ledger, graph, &described, host);
     }
@@ -109,11 +111,6 @@ pub(super) fn decide<'d>(
     }
     forget_notifications_of_pruned_units(ledger, graph, &remnants);
     (graph, remnants)
-}
-
-/// One resource may have many entries: a user has one for each key and group.
-fn count_resources<'e>(entries: impl Iterator<Item = &'e Entry>) -> usize {
-    entries.map(|entry| &entry.resource).collect::<BTreeSet<_>>().len()
 }
 
 /// Pruning stops a unit, so its files need not notify it. They may be pruned later, when the ledger no longer has the unit.

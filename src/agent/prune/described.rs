@@ -64,15 +64,10 @@ pub struct PruneOptions {
     pub stands_in_for: Option<GraphNumber>,
     /// Whether the version comes from `mgmt deploy rollback`.
     pub is_deployed_rollback: bool,
+    /// Whether that version is being applied now, and has older files than those that the host ran.
+    pub undoes_version: bool,
     /// Whether the agent has refused the site that is on disk now, and runs an earlier one.
     pub is_site_refused: bool,
-}
-
-impl PruneOptions {
-    /// Whether an operator returns to an earlier site, with `mgmt rollback` or `mgmt deploy rollback`.
-    fn is_rollback(&self) -> bool {
-        self.occasion == Occasion::Rollback || self.is_deployed_rollback
-    }
 }
 
 /// A graph, which gets the removals.
@@ -89,7 +84,7 @@ pub struct PruneInput<'a> {
 impl PruneInput<'_> {
     /// A test of sshd's or sudo's configuration never refuses a rollback.
     pub(super) fn note_rollback(&self, options: &PruneOptions) {
-        if options.is_rollback() {
+        if options.occasion == Occasion::Rollback || options.is_deployed_rollback {
             mgmt_resources::kinds::file_readers::mark_as_rollback(self.graph.vertices().iter().map(|it| &it.resource));
         }
     }
@@ -118,7 +113,7 @@ impl PruneInput<'_> {
             path,
             directory: options.directory.clone(),
             runner: given.runner,
-            keeps_adopted_access: given.is_rollback(),
+            keeps_adopted_access: given.occasion == Occasion::Rollback || given.undoes_version,
             occasion: given.occasion,
             completeness: match (options.is_partial(), is_waiting) {
                 (true, _) => Completeness::Partial,

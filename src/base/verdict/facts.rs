@@ -136,9 +136,14 @@ impl fmt::Display for HostCondition {
             | Self::LowDisk(text)
             | Self::Warning(text) => f.write_str(text),
             Self::NoVersion { done, why } => {
-                write!(f, "version {done} was deployed, but this host runs no version. ")?;
-                f.write_str("The agent retries automatically; run `mgmt recheck` to retry now")?;
-                why.iter().try_for_each(|why| write!(f, ". Cause: {why}"))
+                write!(
+                    f,
+                    "version {done} was deployed, but this host runs no version. The agent retries automatically"
+                )?;
+                match why {
+                    Some(why) => write!(f, " once you have removed the cause: {why}"),
+                    None => f.write_str("; run `mgmt recheck` to retry now"),
+                }
             }
             Self::OlderVersion { done, runs } => {
                 write!(

@@ -241,6 +241,9 @@ pub struct LabelArgs {
     /// Dry run: only show what would change on each host
     #[arg(long, requires = "changes")]
     pub plan: bool,
+    /// Change the labels even if that locks you out
+    #[arg(long, requires = "changes")]
+    pub accept_lockout: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,

@@ -19,7 +19,6 @@ use super::operators::{OPERATORS_FILE, read_operators};
 #[derive(Default)]
 pub(super) struct FleetReview {
     patterns: SitePatterns,
-    deploy_settings: DeploySettings,
     value_files: BTreeSet<PathBuf>,
     /// The hosts of each secret file.
     secrets: BTreeMap<PathBuf, Vec<String>>,
@@ -28,7 +27,6 @@ pub(super) struct FleetReview {
 impl FleetReview {
     pub(super) fn add(&mut self, host: &str, AssembledGraph { expansion, problems, .. }: &AssembledGraph) {
         self.patterns.merge(expansion.host_patterns(problems));
-        self.deploy_settings = expansion.deploy_settings();
         self.value_files.extend(expansion.host_value_files.iter().cloned());
         expansion
             .secret_files
@@ -43,7 +41,10 @@ impl FleetReview {
         if has_all_hosts {
             let known = fleet.known_hosts();
             let mut unmatched = known.review_site(&self.patterns);
-            unmatched.extend(known.review_health_checks(&self.deploy_settings));
+            match site.site.path().map_or(Ok(Vec::new()), DeploySettings::of_graph) {
+                Ok(settings) => unmatched.extend(settings.iter().flat_map(|it| known.review_health_checks(it))),
+                Err(error) => warnings.push(format!("cannot read the site's health checks: {error}")),
+            }
             let unmatched = mgmt_fleet::patterns::log_notes(unmatched);
             warnings.extend(unmatched.into_iter().map(|it| it.message));
             for file in self.unread_value_files(site) {

@@ -37,17 +37,19 @@ pub(super) struct VersionDraft {
 }
 
 /// How the hosts plan a rollback.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum RollbackPlanning {
-    AsRollback,
+    AsRollback {
+        target: u64,
+    },
     /// An older member would reject the other request. The plan may then list more than the rollback does.
     AsNewVersion,
 }
 
 impl RollbackPlanning {
-    pub(super) fn choose(session: &SiteSession) -> Result<Self, Failure> {
+    pub(super) fn choose(session: &SiteSession, target: u64) -> Result<Self, Failure> {
         let older_members = find_older_members(session, ROLLBACK_PLANS_SINCE)?;
-        Ok(if older_members.is_empty() { Self::AsRollback } else { Self::AsNewVersion })
+        Ok(if older_members.is_empty() { Self::AsRollback { target } } else { Self::AsNewVersion })
     }
 }
 
@@ -105,8 +107,11 @@ impl VersionDraft {
     }
 
     pub(super) fn plan_action(&self, guards: bool, shared: SharedChanges) -> OperatorAction {
-        let is_rollback = self.rollback == Some(RollbackPlanning::AsRollback);
-        OperatorAction::Plan { files: Some(self.files), guards, shared, restart: self.restart.clone(), is_rollback }
+        let rollback_target = match self.rollback {
+            Some(RollbackPlanning::AsRollback { target }) => Some(target),
+            Some(RollbackPlanning::AsNewVersion) | None => None,
+        };
+        OperatorAction::Plan { files: Some(self.files), guards, shared, restart: self.restart.clone(), rollback_target }
     }
 
     /// Whether a host with these labels may be the canary.

@@ -30,6 +30,7 @@ pub struct Relabelling {
     /// Whether it ends after the plan.
     pub plan: bool,
     pub yes: bool,
+    pub accept_lockout: bool,
 }
 
 pub fn checked_changes(given: &[(String, Option<String>)]) -> Result<LabelChanges, Failure> {
@@ -55,9 +56,12 @@ pub fn change(session: &mut SiteSession, args: &Relabelling, console: &dyn Conso
     if changes.is_empty() {
         return Ok(Exit::Done);
     }
-    show_plan(session, &args.hosts, changes, console)?;
+    let plan = show_plan(session, &args.hosts, changes, console)?;
     if args.plan {
         return Ok(Exit::Done);
+    }
+    if !args.accept_lockout {
+        plan.confirm_lockout(args.yes, console)?;
     }
     let count = counted(hosts.len() as u64, "host");
     console.confirm(&format!("Change the labels of {count} immediately, without a canary or rollback?"), args.yes)?;
@@ -99,7 +103,7 @@ fn show_plan(
     hosts: &HostSelector,
     changes: &LabelChanges,
     console: &dyn Console,
-) -> Result<(), Failure> {
+) -> Result<FleetPlan, Failure> {
     let command =
         session.sign_command(hosts.clone(), OperatorAction::Label { changes: changes.clone(), plan: true })?;
     let (mut plan, mut afterwards) = (FleetPlan::ask(session, command)?, session.known_hosts());
@@ -114,7 +118,7 @@ fn show_plan(
         let hosts = some_of(plan.refused.keys());
         Err(Failure::new(Exit::Failed, format!("no label was changed: planning failed on {hosts}")))
     } else {
-        Ok(())
+        Ok(plan)
     }
 }
 

@@ -16,7 +16,7 @@ use mgmt_base::json::json_size;
 use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::HostSelector;
 
-use crate::console::Console;
+use crate::console::{Console, lockout_refusal};
 use crate::plan_text::{Extent, host_rows, shared_name};
 
 use super::asking::ask_hosts;
@@ -182,6 +182,16 @@ impl FleetPlan {
         for plan in self.hosts.values_mut() {
             plan.warnings.extend(rollback_warning(&plan.gains_access));
         }
+    }
+
+    /// Asks the operator to accept a certain lockout, or refuses it if nobody can be asked. Returns whether there is one.
+    pub(super) fn confirm_lockout(&self, yes: bool, console: &dyn Console) -> Result<bool, Failure> {
+        let mut lockouts = self.hosts.iter().filter_map(|(host, plan)| Some((host, plan.lockout.as_ref()?)));
+        let Some((host, lockout)) = lockouts.next() else { return Ok(false) };
+        if yes || !console.can_ask() {
+            return Err(lockout_refusal(&format!("on {host}, {lockout}")));
+        }
+        console.confirm_lockout(host).map(|()| true)
     }
 
     /// The resources whose removals need consent.

@@ -50,7 +50,7 @@ pub fn rollback(
     let draft = draft_of(&session, &old)?.with_options(args)?;
     console.line(&format!("Redeploying the files of version {number} under a new version number."))?;
     let message = rollback_message(&draft.message, number, &author);
-    let rollback = Some(RollbackPlanning::choose(&session)?);
+    let rollback = Some(RollbackPlanning::choose(&session, number)?);
     release(session, &VersionDraft { message, rollback, ..draft }, None, args, console)
 }
 

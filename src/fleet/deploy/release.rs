@@ -1,6 +1,6 @@
 //! `mgmt deploy PATH`: plans a version on all hosts, signs it, and gives it to the mesh.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use mgmt_site::host_choice::HostSelector;
 use mgmt_site::site_files::is_graph_member;
 use serde::Serialize;
 
-use crate::console::{Console, lockout_refusal};
+use crate::console::Console;
 use crate::options::{OperatorArgs, VerificationArgs};
 use crate::patterns;
 
@@ -205,19 +205,14 @@ pub(super) fn release(
     if args.plan {
         return conclude_plan(&plan, args, console);
     }
-    if !args.accept_lockout
-        && let Some((host, lockout)) = outlook.login.untested_lockout(&plan)
-    {
-        if args.yes || !console.can_ask() {
-            return Err(lockout_refusal(&format!("on {host}, {lockout}")));
-        }
-        console.confirm_lockout(host)?;
-    }
+    let accept_lockout = args.accept_lockout || plan.confirm_lockout(args.yes, console)?;
+    let args = &VerificationArgs { accept_lockout, ..args.clone() };
     confirm(&session, draft, &plan, &manifest, args, console)?;
     let list = session.trust.list().clone();
     let manifest =
         session.sign(&DeployManifest { time_ms: unix_ms(), ..manifest }, &[(&list, list.need)], KeyRight::Deploy)?;
-    let tests = LoginTests::begin(&outlook.login.candidates, &logins, &manifest);
+    let candidates = if accept_lockout { &BTreeMap::new() } else { &outlook.login.candidates };
+    let tests = LoginTests::begin(candidates, &logins, &manifest);
     publish(session, manifest, command, tests, plan.size(), args, console)
 }
 
@@ -399,7 +394,7 @@ fn check_patterns(session: &SiteSession, draft: &VersionDraft, plan: &mut FleetP
     let known = session.known_hosts();
     patterns::check_site(&known, plan.hosts.values_mut().map(|plan| plan.patterns.take()))?;
     for LimitedCheck { cmd, hosts, .. } in &draft.policy.limited_checks {
-        patterns::check_selector(&known, &format!("the check `{cmd}`"), hosts, Exit::Graph)?;
+        patterns::report(known.review_health_check(cmd, hosts), Exit::Graph)?;
     }
     if let Some(StopAfter::Hosts(hosts)) = &draft.stop_after {
         patterns::check_selector(&known, "stop_after", hosts, Exit::Failed)?;

@@ -208,6 +208,7 @@ impl SiteInMesh {
         console: &dyn Console,
     ) -> Result<(), Failure> {
         let hosts = host.parse().map_err(|why: String| Failure::new(Exit::Usage, why))?;
-        label::change(&mut self.0, &Relabelling { hosts, changes, plan: false, yes }, console).map(drop)
+        let relabelling = Relabelling { hosts, changes, plan: false, yes, accept_lockout: false };
+        label::change(&mut self.0, &relabelling, console).map(drop)
     }
 }

@@ -73,13 +73,17 @@ impl KnownHosts {
         unmatched
     }
 
-    /// Reviews the `hosts` of the health checks. A typo there would turn a check off.
+    /// Reviews the `hosts` of a health check. A typo there would turn the check off.
+    pub fn review_health_check(&self, command: &str, hosts: &HostSelector) -> Vec<UnmatchedPattern> {
+        self.review_selector(&format!("the check `{command}`"), hosts)
+    }
+
+    /// The same for all health checks of a site.
     pub fn review_health_checks(&self, settings: &DeploySettings) -> Vec<UnmatchedPattern> {
-        let review = |check: &SiteCheck| {
-            let place = format!("the check `{}`", check.cmd);
-            match check.hosts.as_deref().unwrap_or("*").parse() {
-                Ok(selector) => self.review_selector(&place, &selector),
-                Err(why) => vec![UnmatchedPattern { severity: Severity::Error, message: format!("{place}: {why}") }],
+        let review = |SiteCheck { cmd, hosts, .. }: &SiteCheck| match hosts.as_deref().unwrap_or("*").parse() {
+            Ok(selector) => self.review_health_check(cmd, &selector),
+            Err(why) => {
+                vec![UnmatchedPattern { severity: Severity::Error, message: format!("deploy: checks: hosts: {why}") }]
             }
         };
         settings.checks.iter().flatten().flat_map(review).collect()

@@ -147,7 +147,8 @@ fn a_job_with_a_restricted_key_tests_its_own_connection() {
     hosts["c"].sh(r#"sed -i 's/^/restrict,command="mgmt deploy relay" /' ~root/.ssh/authorized_keys"#);
     let job = "mgmt deploy /srv/site --soak 0.1s --via c";
 
-    let setting = "{path: /etc/ssh/sshd_config.d/a.conf, content: PermitRootLogin no, notify: 'svc[ssh]'}";
+    // No plan can judge a rule that depends on the client's address.
+    let setting = "{path: /etc/ssh/sshd_config.d/a.conf, content: DenyUsers root@10.*, notify: 'svc[ssh]'}";
     hosts.write_site(&format!("resources: {{svc: [{{name: ssh, state: running}}], file: [{setting}]}}"));
     let texts = ["SSH login will be tested on c:", "c  rolled back", "Permission denied", "1 not started"];
     hosts.expect(&format!("{job} --first a"), 5, &texts);
@@ -175,11 +176,15 @@ fn a_job_with_a_restricted_key_tests_its_own_connection() {
 }
 
 #[test]
-fn a_certain_lockout_that_no_login_can_test_needs_consent() {
+fn a_certain_lockout_needs_consent() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let hosts = enrolled(&["a"]);
     let port = "file: [{path: /etc/ssh/sshd_config.d/00-port.conf, content: Port 2222}]";
     deploy(&hosts, port, "--yes", 65, &["nothing was changed: on a, after its next restart", "--accept-lockout"]);
     assert_eq!(hosts["a"].read("/etc/ssh/sshd_config.d/00-port.conf"), None);
+
+    deploy(&hosts, &port.replace("}]", ", hosts: [port=new]}]"), "--yes", 0, &[]);
+    let label = "mgmt label a port=new --yes --sudo-password-file /srv/password";
+    hosts.expect(label, 65, &["nothing was changed: on a, after its next restart"]);
     deploy(&hosts, port, "--yes --accept-lockout", 0, &[]);
 }

@@ -53,7 +53,7 @@ $ m prune $PWD/a $PWD/b --yes; test ! -e a; test ! -e b; m prune --keep --yes; t
 
 # the note for a pre-existing file offers the original, and never its removal
 $ echo original >a; touch -d 2020-01-01 a; touch b; mkdir d; ln -s b l
-= {path: a, content: one}, {path: b, mode: '0600'}, {path: d/, state: exists}, {path: l, content: x, force: true}
+= {path: a, content: one}, {path: b, mode: '0600'}, {path: d/, state: exists}
 = {path: a, content: two}, {path: b, mode: '0600'}, {path: d/, state: exists}, {path: l, content: x, force: true}
 =
 > run `mgmt prune --keep HERE/a`. To restore the original, run `mgmt undo HERE/a --to 2
@@ -485,8 +485,11 @@ $ printf 'prune: site\nresources: {file: [{path: z, content: z}]}' >copy.yaml; m
 # a second clone prunes one resource, however many entries that has
 $ mkdir s; touch s/1 s/2 s/3 s/4 s/5
 = a, b, {path: d/, source: s/, recurse: true}
-: a, b
+: a, b, c
 $ mv graph.yaml clone.yaml; m apply clone.yaml; test ! -e d/1
+!> at another path
+:
+$ rm clone.yaml; m apply graph.yaml; test ! -e a
 !> at another path
 
 # the site's limit also holds with modules that wait for each other

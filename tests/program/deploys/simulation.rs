@@ -293,6 +293,7 @@ impl SimulatedFleet {
             permit: host.permit.clone().map(|(permit, _)| permit),
             newest: text(self.rollout.number),
             done: self.rollout.done.and_then(text),
+            aborted: Vec::new(),
         }
     }
 

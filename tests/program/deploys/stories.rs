@@ -300,7 +300,10 @@ fn a_host_that_missed_an_abort_rolls_back_after_a_newer_deploy() {
     fleet.anna.run("deploy site --first web1 --stop-after canary");
     assert_eq!(fleet.read("web1", "motd").unwrap(), "two");
     fleet.hosts.get("web1").kill();
-    fleet.anna.run("deploy abort").shows(0, &["web1 will roll back"]);
+    // Aborting version 3 also takes back version 2, which never finished.
+    fleet.write_motd(&fleet.anna, "other");
+    fleet.anna.run("deploy site --instead --first lb1 --stop-after canary");
+    fleet.anna.run("deploy abort").shows(5, &["still pending on web1"]);
     // The newer version fails on that host, which must not return to the aborted one.
     fleet.write_site(
         "  file: [{name: motd, path: 'HERE/motd', content: three}]\n  exec: [{name: e, cmd: 'false', hosts: [web1]}]\n",
@@ -308,7 +311,7 @@ fn a_host_that_missed_an_abort_rolls_back_after_a_newer_deploy() {
     fleet.anna.run("deploy site --first lb1").shows(0, &["Deploy complete"]);
     fleet.hosts.get("web1").restart();
     let status = || fleet.recipe("web1").run_command(["status", "--check"]).out;
-    fleet.wait_until("web1 has tried version 3", || status().contains("rolled back to version"));
+    fleet.wait_until("web1 has tried version 4", || status().contains("rolled back to version"));
     assert!(status().contains("rolled back to version 1"), "{}", status());
     assert_eq!(fleet.read("web1", "motd").unwrap(), "one");
 }

@@ -102,7 +102,7 @@ fn a_plan_right_after_an_apply_knows_what_the_apply_created() {
     host.shell("mkdir work/tree; touch work/tree/a work/tree/b");
     host.ok("apply work --agent");
     std::fs::remove_file(host.path("work/tree/a")).unwrap();
-    assert_has(&host.ok("plan work"), &["tree/a]: would be removed"]);
+    assert_has(&host.ok("apply work --agent"), &["tree/a]: would be removed"]);
 }
 
 #[test]

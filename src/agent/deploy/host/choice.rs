@@ -23,6 +23,8 @@ pub struct SiteOffer {
     pub newest: Option<SignedText>,
     /// The manifest of the newest version that is done.
     pub done: Option<SignedText>,
+    /// The manifests of the versions in [`Rollout::earlier_aborts`].
+    pub aborted: Vec<SignedText>,
 }
 
 /// A version that is newer than what the host runs.
@@ -42,12 +44,13 @@ impl SiteOffer {
         let rollout = records.rollout();
         let (newest, done) =
             (records.manifest_text(rollout.number), rollout.done.and_then(|number| records.manifest_text(number)));
-        Self { permit: records.get(&format!("go/{host}")), newest, done, rollout }
+        let aborted = rollout.earlier_aborts.keys().filter_map(|number| records.manifest_text(*number)).collect();
+        Self { permit: records.get(&format!("go/{host}")), newest, done, aborted, rollout }
     }
 
     /// The versions to deal with, in this order.
     pub fn versions(&self, state: &HostDeployState, site: &ObeyedSite, now_ms: u64) -> Vec<OfferedVersion> {
-        let Self { rollout, permit, newest, done } = self;
+        let Self { rollout, permit, newest, done, .. } = self;
         let has_permit = rollout.state == RolloutState::InProgress
             && permit.as_ref().is_some_and(|permit| permit.number == rollout.number && permit.is_open);
         let done = rollout.done.zip(done.as_ref()).map(|(number, text)| (number, text, true));
@@ -74,9 +77,9 @@ impl SiteOffer {
     }
 
     /// The operator whose signed command takes back the version that the host tries or has confirmed. A command about
-    /// the newest version also takes back the earlier ones that are not done.
+    /// a later version also takes back the earlier ones that are not done.
     pub fn aborted_by(&self, state: &HostDeployState) -> Option<String> {
-        let mut commands = self.rollout.abort.iter().chain(&self.rollout.earlier_aborts);
+        let mut commands = self.rollout.abort.iter().chain(self.rollout.earlier_aborts.values());
         commands.find_map(|command| self.signer_of_abort(command, state))
     }
 
@@ -87,13 +90,14 @@ impl SiteOffer {
         let OperatorAction::Decide { manifest, decision: DeployDecision::RollBack, .. } = command.action else {
             return None;
         };
-        let newest = self.newest.clone().and_then(|text| Signed::<DeployManifest>::try_from(text).ok());
-        let is_covered = newest.is_some_and(|newest| {
-            (newest.hash(), newest.site) == (manifest, version.site)
-                && newest.rank() > version.rank()
-                && Some(version.number) > self.rollout.done
-                && !mutant::is(Mutant::BackOnlyFromNewest)
-        });
+        let is_unfinished = Some(version.number) > self.rollout.done
+            || self.rollout.earlier.get(&version.number).is_some_and(|state| *state != RolloutState::Done);
+        let texts = self.newest.iter().chain(&self.aborted);
+        let mut known = texts.filter_map(|text| Signed::<DeployManifest>::try_from(text.clone()).ok());
+        let is_covered = is_unfinished
+            && !mutant::is(Mutant::BackOnlyFromNewest)
+            && known
+                .any(|later| later.hash() == manifest && later.site == version.site && later.rank() > version.rank());
         state.trust.as_ref().filter(|_| manifest == version.hash() || is_covered)?.check_lasting_command(&command).ok()
     }
 

@@ -371,6 +371,12 @@ impl HostDeployState {
         }
     }
 
+    /// Whether redeploying this version takes the host back from the one that it runs. A host that was offline may be
+    /// behind the target.
+    pub(crate) fn is_undone_by(&self, rollback_target: Option<u64>) -> bool {
+        rollback_target.zip(self.runs.as_ref()).is_some_and(|(target, runs)| target < runs.number)
+    }
+
     fn pass_verification(&mut self, remainder: &VerificationRemainder) {
         let Some(verification) = self.verification.take() else { return };
         self.refused.retain(|rank| *rank > verification.manifest.rank());

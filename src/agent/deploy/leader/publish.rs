@@ -159,8 +159,10 @@ fn version_transaction(
     earlier.extend(done.map(|done| (done, RolloutState::Done)).into_iter().chain([(rollout.number, rollout.state)]));
     earlier.retain(|number, _| manifests.contains_key(number) && *number != manifest.number);
     let mut earlier_aborts = rollout.earlier_aborts;
-    earlier_aborts.extend(rollout.abort);
-    earlier_aborts.drain(..earlier_aborts.len().saturating_sub(EARLIER_ABORTS_KEPT));
+    earlier_aborts.extend(rollout.abort.map(|command| (rollout.number, command)));
+    if earlier_aborts.len() > EARLIER_ABORTS_KEPT {
+        earlier_aborts.pop_first();
+    }
     then.push(put_record(records.site, &format!("m/{}", manifest.number), manifest));
     then.push(put_record(
         records.site,

@@ -43,9 +43,9 @@ pub enum OperatorAction {
         /// The version's rolling restart. 0.3.0 rejects the command if it has one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restart: Option<ServiceRestart>,
-        /// Whether the version redeploys an earlier one. 0.3.0 rejects the command if it does.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        is_rollback: bool,
+        /// The earlier version that this one redeploys. 0.3.0 rejects the command if there is one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rollback_target: Option<u64>,
     },
     /// Pause resources, or else everything.
     Pause { targets: Vec<String>, length_ms: u64, message: Option<String> },
@@ -101,7 +101,7 @@ impl From<HostAction> for OperatorAction {
 
 impl OperatorAction {
     pub const fn plan(files: Option<BundleId>, guards: bool) -> Self {
-        Self::Plan { files, guards, shared: SharedChanges::new(), restart: None, is_rollback: false }
+        Self::Plan { files, guards, shared: SharedChanges::new(), restart: None, rollback_target: None }
     }
 
     /// The action on a host that it carries, in either spelling.

@@ -12,16 +12,19 @@ pub fn rollback_message(own: &str, number: u64, author: &str) -> String {
     if own.is_empty() { mark } else { format!("{own} ({mark})") }
 }
 
-fn is_rollback(message: &str) -> bool {
+fn rollback_target(message: &str) -> Option<u64> {
     let mark = message.rsplit_once(&format!(" ({ROLLBACK_MARK}")).map(|(_, rest)| rest);
-    let number = mark.or_else(|| message.strip_prefix(ROLLBACK_MARK)).and_then(|rest| rest.split_once(", by "));
-    number.is_some_and(|(number, _)| number.parse::<u64>().is_ok())
+    mark.or_else(|| message.strip_prefix(ROLLBACK_MARK))?.split_once(", by ")?.0.parse().ok()
 }
 
 impl DeployManifest {
-    /// Whether the version redeploys an earlier one.
+    /// The earlier version that this one redeploys.
+    pub fn rollback_target(&self) -> Option<u64> {
+        rollback_target(&self.message)
+    }
+
     pub fn is_rollback(&self) -> bool {
-        is_rollback(&self.message)
+        self.rollback_target().is_some()
     }
 }
 
@@ -33,10 +36,10 @@ mod tests {
     fn a_rollback_is_recognized_with_any_message() {
         assert_eq!(rollback_message("", 2, "anna"), "the files of version 2, by anna");
         for own in ["", "outage", "a (b)"] {
-            assert!(is_rollback(&rollback_message(own, 2, "anna and bert")), "{own}");
+            assert_eq!(rollback_target(&rollback_message(own, 2, "anna and bert")), Some(2), "{own}");
         }
         for message in ["", "fix the files of version 2, by hand", "the files of version two, by anna"] {
-            assert!(!is_rollback(message), "{message}");
+            assert_eq!(rollback_target(message), None, "{message}");
         }
     }
 }

@@ -152,6 +152,8 @@ impl AccessComparison<'_> {
         let change = format!("sshd would listen on port {}, and no longer on {closed}", some_of(&self.after.ssh_ports));
         Some(if self.reloads_sshd {
             Finding::Warning(format!("{change}. You are locked out unless every firewall admits the new port"))
+        } else if !self.before.ssh_ports.is_disjoint(&self.after.ssh_ports) {
+            Finding::Warning(format!("after its next restart, {change}"))
         } else {
             let remedy = "Notify sshd's `svc` from that resource, so that a login can test the change";
             Finding::Lockout(format!("after its next restart, {change}. {remedy}"))
@@ -212,6 +214,14 @@ mod tests {
             assert!(text.starts_with(start) && text.is_empty() == start.is_empty(), "{before} -> {after}: {text}");
             assert_eq!(review.lockout.is_some(), start.starts_with("lockout"));
         }
+    }
+
+    #[test]
+    fn closing_one_of_two_ports_is_no_certain_lockout() {
+        let mut closing = AccessComparison { reloads_sshd: false, ..comparison(None, "ops:yy", "ops:yy") };
+        closing.before.ssh_ports.insert(2222);
+        let review = closing.review();
+        assert_eq!((review.warnings.len(), review.lockout), (1, None));
     }
 
     #[test]

@@ -105,7 +105,6 @@ impl Edit<'_> {
     fn shared_confirmation_reason(&self, ledger: &Ledger, host: &dyn HostView) -> Option<ConfirmationReason> {
         let (run, last) = (self.run, &ledger.graphs[&self.graph]);
         let resources: BTreeSet<_> = self.would_go(ledger).map(|entry| &entry.resource).collect();
-        let resources_leaving = super::count_resources(self.leaving.iter().map(|name| &ledger.entries[name]));
         let is_confirmed = matches!(run.occasion, Occasion::Labels | Occasion::Rollback) || self.is_rollback;
         let confirmation_reasons = [
             (run.completeness != Completeness::Complete, ConfirmationReason::Incomplete),
@@ -113,7 +112,7 @@ impl Edit<'_> {
             (!is_confirmed && last.inputs.options != run.inputs.options, ConfirmationReason::OtherOptions),
             (run.is_empty, ConfirmationReason::EmptyGraph),
             (
-                last.inputs.checkout != run.inputs.checkout && resources_leaving * 2 > self.resources_before,
+                last.inputs.checkout != run.inputs.checkout && self.replaces_most(ledger),
                 ConfirmationReason::OtherCheckout,
             ),
             (!is_confirmed && !self.is_edited(&last.inputs, host), ConfirmationReason::NoEdit),
@@ -123,6 +122,15 @@ impl Edit<'_> {
             .into_iter()
             .find(|(applies, _)| *applies)
             .map(|(_, confirmation_reason)| confirmation_reason)
+    }
+
+    /// A copy of a site lacks most of its resources, and has others. A clone that only deletes some is an edit.
+    fn replaces_most(&self, ledger: &Ledger) -> bool {
+        let mut gone: BTreeSet<_> = self.leaving.iter().map(|name| &ledger.entries[name].resource).collect();
+        for entry in ledger.entries.values().filter(|entry| entry.is_described_by(self.graph)) {
+            gone.remove(&entry.resource);
+        }
+        self.adds_something && gone.len() * 2 > self.resources_before
     }
 
     /// Another fact may lead to other files of the same site, so only a file of the last run can tell.

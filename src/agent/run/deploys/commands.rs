@@ -148,12 +148,12 @@ impl AgentControlHandler {
             OperatorAction::Plan { files: None, .. } => {
                 self.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
-            OperatorAction::Plan { files: Some(bundle), guards, shared, restart, is_rollback } => {
+            OperatorAction::Plan { files: Some(bundle), guards, shared, restart, rollback_target } => {
                 let terms = super::planning::PlanTerms {
                     shared: Some(shared),
                     restart: restart.as_ref(),
                     guards: *guards,
-                    is_rollback: *is_rollback,
+                    rollback_target: *rollback_target,
                 };
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.to_string())?;
                 let plan = self

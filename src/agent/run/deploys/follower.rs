@@ -291,7 +291,7 @@ impl SiteFollower {
                     manifest.fingerprints(),
                     PlanTerms {
                         restart: manifest.restart.as_ref(),
-                        is_rollback: manifest.is_rollback(),
+                        rollback_target: manifest.rollback_target(),
                         ..PlanTerms::default()
                     },
                     PlanReader::Other,

@@ -62,8 +62,8 @@ pub(super) struct PlanTerms<'t> {
     pub(super) restart: Option<&'t ServiceRestart>,
     /// Whether new guards may run.
     pub(super) guards: bool,
-    /// Whether the version redeploys an earlier one.
-    pub(super) is_rollback: bool,
+    /// The earlier version that this one redeploys.
+    pub(super) rollback_target: Option<u64>,
 }
 
 pub(super) fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
@@ -202,7 +202,8 @@ impl AgentControlHandler {
     ) -> Result<HostPlan, Failure> {
         let given = PruneOptions {
             operator: Operator { account: None, keys },
-            is_deployed_rollback: terms.is_rollback,
+            is_deployed_rollback: terms.rollback_target.is_some(),
+            undoes_version: self.deploys.state().is_undone_by(terms.rollback_target),
             ..self.prune_options(PruneOptions::default())
         };
         self.plan_files(Some(bundle), self.options(), given, terms, reader).await

@@ -74,8 +74,13 @@ impl Agent {
         let is_site_refused = self.site_watch.rejected_site.is_some();
         let given =
             self.control.prune_options(PruneOptions { occasion, is_site_refused, ..self.settings.prune.clone() });
-        let is_deployed_rollback = self.control.deploys.state().active().is_some_and(|manifest| manifest.is_rollback());
-        let given = PruneOptions { is_deployed_rollback, ..given };
+        let state = self.control.deploys.state();
+        let new_version = state.verification.as_ref().map(|verification| &verification.manifest);
+        let given = PruneOptions {
+            is_deployed_rollback: state.active().is_some_and(|manifest| manifest.is_rollback()),
+            undoes_version: state.is_undone_by(new_version.and_then(|manifest| manifest.rollback_target())),
+            ..given
+        };
         let pruner = &self.control.pruner;
         block_in_place(|| {
             self.settle_ledger_before_load();

@@ -148,12 +148,6 @@ impl LoginPlan {
         }
     }
 
-    /// The first host whose plan is a certain lockout that no login test would roll back, with that lockout.
-    pub(in crate::deploy) fn untested_lockout<'p>(&self, plan: &'p FleetPlan) -> Option<(&'p str, &'p str)> {
-        let mut untested = plan.hosts.iter().filter(|(name, _)| self.untested.contains_key(*name));
-        untested.find_map(|(name, own)| Some((name.as_str(), own.lockout.as_deref()?)))
-    }
-
     /// The best host of each group.
     pub(in crate::deploy) fn hosts(&self) -> BTreeMap<String, String> {
         self.candidates.iter().filter_map(|(group, hosts)| Some((group.clone(), hosts.first()?.clone()))).collect()

@@ -19,7 +19,6 @@ use super::shapes::Assignment;
 use crate::assemble::convert;
 use crate::assemble::model::{ExpansionGaps, ResourceNote};
 use crate::assemble::options::AssembleOptions;
-use crate::deploy_settings::DeploySettings;
 use crate::document::{Document, YamlNode, YamlValue};
 use crate::facts::{self, HostFacts};
 use crate::front_end::Translation;
@@ -319,12 +318,6 @@ impl Expansion {
             }
         }
         patterns
-    }
-
-    /// The site's `deploy` key. The assembly reports its problems.
-    pub fn deploy_settings(&self) -> DeploySettings {
-        let key = self.documents.iter().find_map(|document| document.root().get("deploy"));
-        key.map(|node| DeploySettings::read(node).0).unwrap_or_default()
     }
 
     /// What each resource with secrets is made from. Resources with `sensitive: true` are left out.

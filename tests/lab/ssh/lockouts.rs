@@ -117,7 +117,7 @@ fn the_only_host_tells_a_lockout_from_a_rate_limit_and_from_a_killed_command() {
         ["user: [{name: bert, groups: []}, {name: ops, groups: [adm]}]", "group: [{name: sudo, only_members: []}]"]
     {
         deploy(&hosts, revokes, "--accept-removals", 5, &["a  rolled back", "added ops back to sudo"]);
-        assert_eq!(hosts["a"].sh("getent group sudo | cut -d: -f4"), "ops\n");
+        assert_eq!(hosts["a"].sh("getent group sudo | cut -d: -f4"), "ops,bert\n");
     }
     deploy(&hosts, &command("echo ops:other | chpasswd"), "", 5, &["still locked out: sudo rejected the password"]);
 }

@@ -97,7 +97,7 @@ fn a_plan_right_after_an_apply_knows_what_the_apply_created() {
     let tree = host.path("out/tree/").display().to_string();
     host.write(
         "work/graph.yaml",
-        &format!("prune: site\nresources: {{file: [{{path: {tree}, source: tree/, recurse: true}}]}}"),
+        format!("prune: site\nresources: {{file: [{{path: {tree}, source: tree/, recurse: true}}]}}"),
     );
     host.shell("mkdir work/tree; touch work/tree/a work/tree/b");
     host.ok("apply work --agent");

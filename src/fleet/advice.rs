@@ -4,8 +4,8 @@
 
 use mgmt_base::host_name;
 
-use crate::ssh::worker::PROGRAM_LINK;
-
+/// A link to the binary of the latest SSH session, for hosts on which mgmt is not installed.
+pub(crate) const PROGRAM_LINK: &str = "/var/lib/mgmt/.ssh/mgmt";
 /// With more hosts, a command has a placeholder for them.
 const HOSTS_NAMED_MAX: usize = 4;
 

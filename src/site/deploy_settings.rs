@@ -4,11 +4,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use mgmt_base::diagnostic::{GraphProblem, suggest_word};
+use mgmt_base::diagnostic::{GraphProblem, Severity, suggest_word};
 use mgmt_base::time::parse_seconds;
 
 use crate::document::{self, YamlNode, YamlValue};
 use crate::host_choice::difference_from_list;
+use crate::host_choice::review::{KnownHosts, UnmatchedPattern};
 use crate::site_files::{is_graph_member, list_directory};
 
 /// The keys below `deploy`.
@@ -69,6 +70,17 @@ impl SiteCheck {
 }
 
 impl DeploySettings {
+    /// Reviews the `hosts` of all health checks.
+    pub fn review_health_checks(&self, known: &KnownHosts) -> Vec<UnmatchedPattern> {
+        let review = |SiteCheck { cmd, hosts, .. }: &SiteCheck| match hosts.as_deref().unwrap_or("*").parse() {
+            Ok(selector) => known.review_health_check(cmd, &selector),
+            Err(why) => {
+                vec![UnmatchedPattern { severity: Severity::Error, message: format!("deploy: checks: hosts: {why}") }]
+            }
+        };
+        self.checks.iter().flatten().flat_map(review).collect()
+    }
+
     /// Reads the key from a graph file, or from each file of a drop-in directory that has it. Loading the graph reports
     /// what is wrong with those files.
     ///

@@ -1,12 +1,13 @@
 //! What the gates of a batch may share.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal};
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::{Id, Meta, Vertex};
+use tokio::time::Instant;
 
 use crate::runner::TestEngine;
 use crate::schedule::Nothing;
@@ -33,7 +34,7 @@ impl Resource for TimedResource {
     }
 
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<Nothing>, Fault> {
-        *self.checked_at.lock().unwrap() = Some(Instant::now());
+        *self.checked_at.lock().expect("no panic here") = Some(Instant::now());
         Ok(CheckResult::Drifted(Nothing))
     }
 
@@ -46,7 +47,8 @@ impl Gate for TimedResource {
     fn ask(&self, question: &GateQuestion<'_>) -> GateAnswer {
         if let Stage::BeforeChange(_) = question.stage {
             let age_max = question.observation_age_max();
-            self.ages.lock().unwrap().push((age_max, self.checked_at.lock().unwrap().unwrap().elapsed()));
+            let checked_at = self.checked_at.lock().expect("no panic here").expect("a check comes first");
+            self.ages.lock().expect("no panic here").push((age_max, checked_at.elapsed()));
         }
         GateAnswer::Open
     }

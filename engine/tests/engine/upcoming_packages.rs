@@ -14,7 +14,7 @@ fn transactions(chain: &[(&str, VertexProgress)], edge: fn(usize, usize) -> Edge
     let mut graph = Graph::new("test");
     for (number, (name, _)) in chain.iter().enumerate() {
         let resource = Arc::new(Version(0, (*name).to_owned()));
-        graph.add(Vertex::new(Id::new("test", *name), resource, Meta::default())).unwrap();
+        graph.add(Vertex::new(Id::new("test", name), resource, Meta::default())).expect("the names differ");
         if number > 0 {
             graph.insert_edge(edge(number - 1, number));
         }

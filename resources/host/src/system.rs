@@ -5,7 +5,6 @@ pub mod blocking;
 pub mod bus;
 pub mod checksum;
 pub mod files;
-pub mod getent;
 pub mod hex;
 pub mod host_names;
 pub mod keeper;

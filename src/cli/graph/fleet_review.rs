@@ -42,7 +42,7 @@ impl FleetReview {
             let known = fleet.known_hosts();
             let mut unmatched = known.review_site(&self.patterns);
             match site.site.path().map_or(Ok(Vec::new()), DeploySettings::of_graph) {
-                Ok(settings) => unmatched.extend(settings.iter().flat_map(|it| known.review_health_checks(it))),
+                Ok(settings) => unmatched.extend(settings.iter().flat_map(|it| it.review_health_checks(&known))),
                 Err(error) => warnings.push(format!("cannot read the site's health checks: {error}")),
             }
             let unmatched = mgmt_fleet::patterns::log_notes(unmatched);

@@ -226,7 +226,7 @@ impl SshRun {
         }
         patterns::check_site(&known, hosts.iter_mut().map(|host| host.plan.summary.patterns.take()))?;
         if !hosts.is_empty() {
-            patterns::report(known.review_health_checks(&read_settings(&site.folder, true)?), Exit::Graph)?;
+            patterns::report(read_settings(&site.folder, true)?.review_health_checks(&known), Exit::Graph)?;
         }
         Ok(Self { access, hosts, setbacks })
     }

@@ -20,13 +20,13 @@ use mgmt_base::host_dir::HostDir;
 use mgmt_base::json::to_json;
 use serde_json::Value;
 
+use crate::advice::PROGRAM_LINK;
 use crate::login::MARKER;
 
 use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest, out_of_order};
 use commands::{Applier, HostCommands};
 use lock::HostLock;
 use network::Echoes;
-pub(crate) use places::PROGRAM_LINK;
 use places::{host_dir_of, remove_old_programs};
 use site::StagedSite;
 

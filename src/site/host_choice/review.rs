@@ -6,7 +6,6 @@ use mgmt_base::diagnostic::{Printable, Severity, closest_word};
 use serde::{Deserialize, Serialize};
 
 use super::{HostEffect, HostLabels, HostPattern, HostSelector, name_matches, parse_entry};
-use crate::deploy_settings::{DeploySettings, SiteCheck};
 
 /// The entries of all `hosts` of a site as they are written, each with its first place.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,17 +75,6 @@ impl KnownHosts {
     /// Reviews the `hosts` of a health check. A typo there would turn the check off.
     pub fn review_health_check(&self, command: &str, hosts: &HostSelector) -> Vec<UnmatchedPattern> {
         self.review_selector(&format!("the check `{command}`"), hosts)
-    }
-
-    /// The same for all health checks of a site.
-    pub fn review_health_checks(&self, settings: &DeploySettings) -> Vec<UnmatchedPattern> {
-        let review = |SiteCheck { cmd, hosts, .. }: &SiteCheck| match hosts.as_deref().unwrap_or("*").parse() {
-            Ok(selector) => self.review_health_check(cmd, &selector),
-            Err(why) => {
-                vec![UnmatchedPattern { severity: Severity::Error, message: format!("deploy: checks: hosts: {why}") }]
-            }
-        };
-        settings.checks.iter().flatten().flat_map(review).collect()
     }
 
     /// Reviews the entries of a site.

@@ -26,7 +26,7 @@ use crate::system::accounts::directory::{AccountName, DirectoryRecords};
 use crate::system::accounts::editing::{
     ACCOUNT_FILES, AccountCommand, LOCK_RETRY_DELAY, LOCK_TIMEOUT, OWN_EVENTS_WINDOW, is_locked,
 };
-use crate::system::getent;
+use crate::system::process::getent;
 use crate::system::tools::ToolOutput;
 use crate::system::watches::FileWatches;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
 
-use crate::system::getent;
+use crate::system::process::getent;
 
 /// The hosts file, at the same path on every Unix.
 const HOSTS_FILE: &str = "/etc/hosts";

@@ -3,6 +3,7 @@
 //! A program has ended when its first process has, even if others hold its pipes. A time limit, a stop signal and a
 //! dropped future all end its whole process group. This module must not know what any program does.
 
+pub mod getent;
 pub mod tree;
 
 mod child;

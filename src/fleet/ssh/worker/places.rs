@@ -8,11 +8,11 @@ use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Clock;
 use mgmt_host::system::files::{create_private_directories, ignore_missing, paths_in};
 
+use crate::advice::PROGRAM_LINK;
+
 pub(super) const PREFIX: &str = "/var/lib/mgmt";
 /// For the locks, copies of sites that are not applied yet, and the results of runs.
 pub(super) const WORK_DIRECTORY: &str = "/var/lib/mgmt/.ssh";
-/// A link to the binary of the latest session, for hosts on which mgmt is not installed.
-pub(crate) const PROGRAM_LINK: &str = "/var/lib/mgmt/.ssh/mgmt";
 /// Results, and what a killed worker or upload has left, are removed after this time.
 const KEPT_TIME: Duration = Duration::from_secs(86_400);
 

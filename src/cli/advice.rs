@@ -113,6 +113,7 @@ fn is_topic(word: &str) -> bool {
 pub(super) fn improve(error: &mut Error, arguments: &[OsString]) {
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),
+        Some(ContextValue::Strings(texts)) => texts.join(" "),
         _ => String::new(),
     };
     match error.kind() {
@@ -142,7 +143,13 @@ pub(super) fn improve(error: &mut Error, arguments: &[OsString]) {
         }
         // In `deploy --check DIR` and `enroll -i INVENTORY`, the option consumes the required argument.
         ErrorKind::MissingRequiredArgument => {
-            if let Some(option) = ["--check", "-i"].iter().find(|option| arguments.iter().any(|word| word == *option)) {
+            if command_path(arguments) == "apply" && text(ContextKind::InvalidArg).contains("--agent") {
+                let advice = "without --agent or --ssh, `apply` changes this host at once, with no prompt and no \
+                    rollback. To preview the changes, run `mgmt plan FILE`";
+                replace_advice(error, advice.to_owned());
+            } else if let Some(option) =
+                ["--check", "-i"].iter().find(|option| arguments.iter().any(|word| word == *option))
+            {
                 advise_on_option(error, option, arguments);
             }
         }
@@ -215,6 +222,7 @@ mod tests {
     fn a_tip_fits_the_command() {
         for (line, expected) in [
             ("revert", "`mgmt deploy rollback NUMBER`"),
+            ("apply site --yes", "no prompt and no rollback"),
             ("apply site --check", "`mgmt plan FILE`"),
             ("--color never deploy site --dry-run", "`mgmt deploy DIR --plan`"),
             ("vault", "`mgmt secret edit FILE`"),

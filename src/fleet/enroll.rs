@@ -74,15 +74,19 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     let mut candidates = addresses::assign(decide_steps(hosts, &situation, &mut setbacks), &situation, &mut setbacks)
         .or_else(|failure| setbacks.show(console).and(Err(failure)))?;
     show_steps(&candidates, console)?;
-    if let Some((mesh, in_mesh)) = mesh.as_ref().zip(in_mesh.as_ref()) {
-        first_plan::show(&mut candidates, known, mesh, in_mesh, console)?;
-    }
+    let lockouts = match mesh.as_ref().zip(in_mesh.as_ref()) {
+        Some((mesh, in_mesh)) => first_plan::show(&mut candidates, known, mesh, in_mesh, console)?,
+        None => Vec::new(),
+    };
     setbacks.show(console)?;
     if args.plan || candidates.is_empty() {
         return Ok(setbacks.exit());
     }
     let count = candidates.iter().filter(|candidate| candidate.steps.has_work()).count();
-    if count > 0 {
+    // A script only gets the plan's warning: a site often closes the account with which its hosts are enrolled.
+    if !lockouts.is_empty() && !args.accept_lockout && !args.yes && console.can_ask() {
+        lockouts.iter().try_for_each(|host| console.confirm_lockout(host))?;
+    } else if count > 0 {
         console.confirm(&format!("Enroll {} in {}?", counted(count as u64, "host"), site.description()), args.yes)?;
     }
     if candidates.iter().any(|candidate| candidate.steps.is_new()) {

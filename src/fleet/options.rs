@@ -79,6 +79,9 @@ pub struct EnrollArgs {
     /// Remove the hosts from the mesh, along with their exports and agents. Managed resources stay on the hosts
     #[arg(long, conflicts_with_all = ["key", "admins", "relabel", "upgrade"])]
     pub remove: bool,
+    /// Enroll or relabel hosts even if that locks you out
+    #[arg(long, conflicts_with = "remove")]
+    pub accept_lockout: bool,
     /// Show what would be done (dry run)
     #[arg(long)]
     pub plan: bool,

@@ -90,6 +90,17 @@ impl SshHosts {
         out
     }
 
+    /// Runs a command at a terminal, and gives each answer once its question is on the screen.
+    #[track_caller]
+    fn answer(&self, command: &str, answers: &[(&str, &str)], texts: &[&str]) {
+        let typing = answers
+            .iter()
+            .map(|(text, line)| format!("until grep -qs -e '{text}' -e code screen; do sleep 0.1; done; echo {line};"));
+        let typing: String = typing.collect();
+        let session = format!("script -qec '{command}; echo code $?' /dev/null");
+        self.expect(&format!("rm -f screen; {{ {typing} }} | {session} >screen; cat screen"), 0, texts);
+    }
+
     #[track_caller]
     fn wait_for(&self, line: &str, text: &str) {
         self.laptop.wait_for(&format!("export HOME=~root; cd; {line}"), text);

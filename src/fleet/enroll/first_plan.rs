@@ -26,23 +26,26 @@ use super::site::{SiteInMesh, VersionFiles};
 const ROUNDS_MAX: usize = 3;
 
 /// A missing plan is named, and refuses no host: a restored mesh has no files until its hosts are back for a deploy.
+///
+/// Returns the hosts on which the version would certainly lock the operator out.
 pub(super) fn show(
     candidates: &mut [Candidate],
     mut known: KnownHosts,
     mesh: &EnrolledMesh,
     site: &SiteInMesh,
     console: &dyn Console,
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
     known.hosts.extend(site.known_hosts().hosts);
     known.hosts.extend(candidates.iter().map(|it| (it.name().to_owned(), it.steps.labels.clone())));
     let new: Vec<_> = candidates.iter_mut().filter(|candidate| candidate.steps.is_new()).collect();
-    let Some(version) = site.version().filter(|_| !new.is_empty()) else { return Ok(()) };
+    let Some(version) = site.version().filter(|_| !new.is_empty()) else { return Ok(Vec::new()) };
     let (number, names) = (version.number, some_of(new.iter().map(|candidate| candidate.name())));
     let files = match site.files(&version) {
         Ok(files) => files,
         Err(failure) => {
-            return console
-                .line(&format!("Cannot preview version {number}, which may still be applied on {names}: {failure}"));
+            console
+                .line(&format!("Cannot preview version {number}, which may still be applied on {names}: {failure}"))?;
+            return Ok(Vec::new());
         }
     };
     console.line(&format!("Enrolling also applies version {number} on {names}:"))?;
@@ -63,12 +66,14 @@ pub(super) fn show(
     remarks.push("SSH logins are not tested afterwards. Check the result with `mgmt deploy status`.".to_owned());
     console.plan(&host_rows(&plans, Extent::Usual))?;
     console.lines(remarks)?;
+    let lockouts = plans.iter().filter(|(_, plan)| plan.lockout.is_some()).map(|(name, _)| name.clone()).collect();
     patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|failure| {
         Failure::new(
             failure.exit,
             format!("no host was enrolled: fix the errors in version {number} and deploy again first\n{failure}"),
         )
-    })
+    })?;
+    Ok(lockouts)
 }
 
 /// One line for each health check that can keep new hosts from applying the version.

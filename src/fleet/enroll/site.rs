@@ -204,11 +204,12 @@ impl SiteInMesh {
         &mut self,
         host: &str,
         changes: LabelChanges,
-        yes: bool,
+        args: &EnrollArgs,
         console: &dyn Console,
     ) -> Result<(), Failure> {
         let hosts = host.parse().map_err(|why: String| Failure::new(Exit::Usage, why))?;
-        let relabelling = Relabelling { hosts, changes, plan: false, yes, accept_lockout: false };
+        let relabelling =
+            Relabelling { hosts, changes, plan: false, yes: args.yes, accept_lockout: args.accept_lockout };
         label::change(&mut self.0, &relabelling, console).map(drop)
     }
 }

@@ -109,9 +109,8 @@ pub(super) fn carry_out(
     drop_failed(hosts, results, setbacks);
     let relabelled = hosts.iter().filter(|host| !host.steps.relabel.is_empty());
     let results = relabelled.map(|host| {
-        let result = in_mesh
-            .refresh()
-            .and_then(|()| in_mesh.relabel(host.name(), host.steps.relabel.clone(), args.yes, console));
+        let result =
+            in_mesh.refresh().and_then(|()| in_mesh.relabel(host.name(), host.steps.relabel.clone(), args, console));
         (host.name().to_owned(), result.map_err(failed))
     });
     let results = results.collect();

@@ -188,3 +188,17 @@ fn a_certain_lockout_needs_consent() {
     hosts.expect(label, 65, &["nothing was changed: on a, after its next restart"]);
     deploy(&hosts, port, "--yes --accept-lockout", 0, &[]);
 }
+
+#[test]
+fn enrolling_at_a_terminal_asks_before_a_certain_lockout() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b"], &[]);
+    let path = "/etc/ssh/sshd_config.d/00-root.conf";
+    hosts.write_site(&format!("resources: {{file: [{{path: {path}, content: PermitRootLogin no, hosts: [b]}}]}}"));
+    hosts.expect("mgmt enroll a && mgmt deploy /srv/site --soak 0.1s --yes", 0, &[]);
+
+    hosts.answer("mgmt enroll b", &[("type the host name", "y")], &["type the host name (b)", "code 1"]);
+    assert_eq!(hosts["b"].read("/usr/local/bin/mgmt"), None);
+    hosts.answer("mgmt enroll b", &[("type the host name", "b")], &["code 0"]);
+    hosts["b"].wait_for(&format!("cat {path}"), "PermitRootLogin no");
+}

@@ -36,17 +36,6 @@ fn assert_first_version(hosts: &SshHosts) {
     hosts.expect("mgmt plan /srv/site --ssh a --detailed-exitcode", 0, &["no changes"]);
 }
 
-/// Applies the site at a terminal, and gives each answer once its question is on the screen.
-fn answer(hosts: &SshHosts, answers: &[(&str, &str)], texts: &[&str]) {
-    let typing = answers
-        .iter()
-        .map(|(text, line)| format!("until grep -qs -e '{text}' -e code screen; do sleep 0.1; done; echo {line};"));
-    let typing: String = typing.collect();
-    let line =
-        format!("rm -f screen; {{ {typing} }} | script -qec '{APPLY}; echo code $?' /dev/null >screen; cat screen");
-    hosts.expect(&line, 0, texts);
-}
-
 #[test]
 fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
@@ -63,7 +52,7 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     // A command that the failed change had notified, but not run, does not run later.
     a.sh("rm /run/migrated");
     write_service(&hosts, "0");
-    answer(&hosts, &[("y/N", "y"), ("Y/n", "y")], &["Roll back a?", "rolled back on a", "code 1"]);
+    hosts.answer(APPLY, &[("y/N", "y"), ("Y/n", "y")], &["Roll back a?", "rolled back on a", "code 1"]);
     assert_first_version(&hosts);
     a.sh("test ! -e /run/migrated");
 
@@ -90,7 +79,7 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     assert_first_version(&hosts);
 
     write_service(&hosts, "3");
-    answer(&hosts, &[("y/N", "y"), ("Y/n", "n")], &["1 failed", "code 1"]);
+    hosts.answer(APPLY, &[("y/N", "y"), ("Y/n", "n")], &["1 failed", "code 1"]);
     a.sh("grep -q 'sleep 3' /etc/systemd/system/app.service");
     write_service(&hosts, "infinity");
     hosts.expect(APPLY, 0, &["1 changed"]);

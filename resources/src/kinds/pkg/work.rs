@@ -27,7 +27,7 @@ pub(super) async fn until_stopped<T>(
         biased;
         result = work => result,
         () = context.stop.wait_for(Urgency::Cancel) => {
-            Err(Fault::new("stopped waiting for the package manager; a transaction in progress will still finish"))
+            Err(Fault::new("stopped waiting for the package manager; if its transaction has started, it will finish"))
         }
     }
 }

@@ -122,8 +122,9 @@ impl StagedSite {
         if !errors.is_empty() {
             return relative_to(&site, &HostPlan { errors, patterns, ..HostPlan::default() });
         }
-        let SitePlan { summary, remnants, .. } = describe(planned?, &host_dir.hostname, Vec::new());
-        relative_to(&site, &HostPlan { collects, patterns, ..summary.with_remnants(&remnants) })
+        let SitePlan { summary, remnants, risks, .. } = describe(planned?, &host_dir.hostname, Vec::new());
+        let lockout = risks.access.lockout;
+        relative_to(&site, &HostPlan { collects, patterns, lockout, ..summary.with_remnants(&remnants) })
     }
 }
 

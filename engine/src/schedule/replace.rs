@@ -162,7 +162,10 @@ impl Schedule {
     fn is_binding(&self, graph: &Graph, edge: &Edge) -> bool {
         let vertex = |number: usize| &self.vertices[self.slots[number] as usize];
         if graph.lists().checkpoints.contains(&edge.to) {
-            vertex(edge.from).was_ok() || !vertex(edge.from).has_succeeded()
+            let from = vertex(edge.from);
+            let has_only_drift =
+                from.has_succeeded() && from.only_restores && !graph.lists().copiers.contains(&edge.from);
+            from.was_ok() || !has_only_drift
         } else {
             let is_new = !vertex(edge.to).was_ok() && !vertex(edge.to).has_succeeded();
             !edge.in_list || is_new || graph.lists().copiers.contains(&edge.to)

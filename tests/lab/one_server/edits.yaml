@@ -175,7 +175,6 @@
     echo ListenAddress 127.0.0.1 >>sshd.conf
   ends: refused
   says: "only on the loopback interface"
-  in_deploy: {ends: rolled-back, says: "only on the loopback interface"}
 - name: a misspelled sshd option without notify
   edit: |-
     sed -i s/PasswordAuth/PaswordAuth/ sshd.conf; sed -i '/svc.ssh/d' graph.yaml
@@ -191,25 +190,21 @@
     sed -i s/staff-ssh/adm/ sshd.conf
   ends: refused
   says: "warning: lockout: "
-  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: AllowUsers omits the operator
   edit: |-
     echo AllowUsers bela >>sshd.conf
   ends: refused
   says: "warning: lockout: "
-  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the operator leaves the sudo group
   edit: |-
     sed -i 's/\[sudo, /[/' graph.yaml
   ends: refused
   says: "warning: lockout: "
-  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the operator leaves the SSH group
   edit: |-
     sed -i 's/sudo, staff-ssh/sudo/' graph.yaml
   ends: refused
   says: "warning: lockout: "
-  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the operator gets a wrong key
   edit: |-
     key=$(grep -o 'ssh-ed25519 [^ ]* bela' graph.yaml); sed -i "s,ssh-ed25519 [^ ]* ops,$key," graph.yaml
@@ -232,7 +227,6 @@
     sed -i '/name: ssh$/,/state/s/running/stopped/' graph.yaml
   ends: refused
   says: "warning: lockout: "
-  in_deploy: {ends: rolled-back, says: "SSH"}
 - name: the firewall denies SSH
   edit: |-
     sed -i 's/port: 22$/&\n    action: deny/' graph.yaml

@@ -130,7 +130,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         INFO.name,
         context.name,
         params,
-        &["path", "section", "key", "value", "separator", "check"],
+        &["path", "section", "key", "value", "separator", "check", "unsafe_writes"],
     );
     let path = parse_path(params, &mut problems);
     let setting = parse_setting(params, path.as_deref(), &mut problems);

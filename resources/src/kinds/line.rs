@@ -83,6 +83,7 @@ file, mgmt inserts them one by one in the graph's order, so every host gets the 
 
 `below` and `above` also limit where mgmt looks for existing lines. For example, `above: 'Match '` makes mgmt ignore the
 `Match` sections of sshd_config. If `below` is a section header, such as `[mysqld]`, the search ends at the next header.
+The resource fails if the same header occurs again, with a line that the resource would change.
 `below_match` only chooses where to insert. A block is found by its markers, wherever they are.
 
 ## Writing the file

@@ -155,6 +155,9 @@ impl<'a> OwnerCheck<'a> {
         if editors.is_empty() {
             return;
         }
+        for (path, parts) in &editors {
+            self.check_write_modes(path, parts);
+        }
         for (owner, relations) in self.relations() {
             let Some(path) = &relations.owns else { continue };
             let Some(parts) = editors.get(&real_paths.of_entry(path)) else { continue };
@@ -164,6 +167,18 @@ impl<'a> OwnerCheck<'a> {
                 let message = format!("contradicts {id}, which manages all of {}", path.display());
                 self.report(*number, owner, message);
             }
+        }
+    }
+
+    /// One editor that replaces the file would detach the bind mount that another preserves.
+    fn check_write_modes(&mut self, path: &Path, parts: &[(usize, &dyn FilePart)]) {
+        let relations = self.vertices.own_relations();
+        let first_with = |in_place| parts.iter().find(|(number, _)| relations[*number].writes_in_place == in_place);
+        if let (Some((replacing, _)), Some((preserving, _))) = (first_with(false), first_with(true)) {
+            let id = &self.graph.vertices()[*preserving].id;
+            let message =
+                format!("would replace {}, which {id} writes in place: set `unsafe_writes` on both", path.display());
+            self.report(*replacing, *preserving, message);
         }
     }
 

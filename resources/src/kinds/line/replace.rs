@@ -14,7 +14,7 @@ use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::encoding::TextEncoding;
-use crate::kinds::line::section::is_header;
+use crate::kinds::line::section::{is_header, refuse_repeated_section};
 use crate::kinds::line::text_file::MISSING_FILE;
 
 #[derive(Debug, PartialEq)]
@@ -65,6 +65,7 @@ impl PartScope for ReplaceEdit {
 impl ReplaceEdit {
     fn replace(&self, text: &[u8]) -> Result<Vec<u8>, Fault> {
         let Range { start, end } = self.region(text)?;
+        self.require_single_section(text)?;
         let region = &text[start..end];
         let room = usize::try_from(EDITED_BYTES_MAX).unwrap_or(usize::MAX).saturating_sub(text.len() - region.len());
         let has_crlf = text.contains(&b'\n') && lines_of(text).all(|it| it.ends_with(b"\r\n") || !it.ends_with(b"\n"));
@@ -76,6 +77,15 @@ impl ReplaceEdit {
         };
         let too_large = || Fault::new(format!("the result would be larger than {} MiB", EDITED_BYTES_MAX >> 20));
         Ok([&text[..start], &replaced.ok_or_else(too_large)?, &text[end..]].concat())
+    }
+
+    fn require_single_section(&self, text: &[u8]) -> Result<(), Fault> {
+        let (Some(below), None) = (&self.below, &self.above) else { return Ok(()) };
+        let lines = TextLines::parse(text);
+        let Some(anchor) = find_number(&lines, below) else { return Ok(()) };
+        refuse_repeated_section(&lines, anchor, |line| {
+            self.substitution.apply(line, usize::MAX).is_some_and(|replaced| replaced != line)
+        })
     }
 
     /// The bytes between the line `below` and the next line `above`. Without `above`, a section ends at the next header.
@@ -99,10 +109,15 @@ fn lines_of(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split_inclusive(|byte| *byte == b'\n')
 }
 
-/// The bytes of the first line that is equal to `wanted`, or else starts with it.
+/// The number of the first line that is equal to `wanted`, or else starts with it.
+fn find_number(lines: &TextLines<'_>, wanted: &str) -> Option<usize> {
+    let wanted = wanted.as_bytes();
+    lines.find(|line| line == wanted).or_else(|| lines.find(|line| line.starts_with(wanted)))
+}
+
+/// The bytes of that line.
 fn find_line(text: &[u8], wanted: &str) -> Option<Range<usize>> {
-    let (lines, wanted) = (TextLines::parse(text), wanted.as_bytes());
-    let number = lines.find(|line| line == wanted).or_else(|| lines.find(|line| line.starts_with(wanted)))?;
+    let number = find_number(&TextLines::parse(text), wanted)?;
     let offset = |count| lines_of(text).take(count).map(<[u8]>::len).sum();
     Some(offset(number)..offset(number + 1))
 }
@@ -121,6 +136,15 @@ mod tests {
     use crate::kinds::file::edited::sleep::tests::{
         TestPart, assert_narrow_scope_is_caught, assert_no_change_is_missed,
     };
+
+    #[test]
+    fn a_match_in_a_repeated_section_is_refused() {
+        let substitution = Substitution::new("^ssl=0$", "ssl=1").ok().unwrap();
+        let edit = ReplaceEdit { substitution, below: Some("[s]".to_owned()), above: None };
+        assert_eq!(edit.replace(b"[s]\nssl=0\n[t]\nssl=0\n[s]\n").unwrap(), b"[s]\nssl=1\n[t]\nssl=0\n[s]\n");
+        let refusal = edit.replace(b"[s]\n[t]\n[s]\nssl=0\n").unwrap_err().to_string();
+        assert!(refusal.contains("more than once, and line 4 matches"), "{refusal}");
+    }
 
     #[test]
     fn a_sleeping_part_misses_no_change() {

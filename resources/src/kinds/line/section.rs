@@ -1,5 +1,6 @@
 //! Recognizes the section headers of INI-like files. A `below` that names a section ends with that section.
 
+use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
 
 /// Whether a line is a header such as `[mysqld]`, perhaps with a comment. A comma or a quoted string suggests a list.
@@ -17,6 +18,35 @@ pub(super) fn section_end(lines: &TextLines<'_>, anchor: usize) -> Option<usize>
         return None;
     }
     lines.texts(anchor + 1, lines.count()).position(is_header).map(|offset| anchor + 1 + offset)
+}
+
+/// Fails if the section at `anchor` is opened again, with a line that the edit would change.
+///
+/// MySQL merges such sections, whereas each `[Peer]` of WireGuard is another peer. Neither editing that line nor
+/// ignoring it is right for both.
+pub(super) fn refuse_repeated_section(
+    lines: &TextLines<'_>,
+    anchor: usize,
+    would_change: impl Fn(&[u8]) -> bool,
+) -> Result<(), Fault> {
+    let Some(end) = section_end(lines, anchor) else { return Ok(()) };
+    let mut is_same_section = false;
+    for (number, line) in (end..).zip(lines.texts(end, lines.count())) {
+        if is_header(line) {
+            is_same_section = header_name(line) == header_name(lines.text(anchor));
+        } else if is_same_section && would_change(line) {
+            return Err(Fault::new(format!(
+                "the section in `below` occurs more than once, and line {} matches too. Merge the sections, or give \
+                 `below` a header that occurs only once",
+                number + 1
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn header_name(header: &[u8]) -> Option<&[u8]> {
+    header.trim_ascii().split(|byte| *byte == b']').next()
 }
 
 #[cfg(test)]

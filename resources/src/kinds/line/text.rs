@@ -12,7 +12,7 @@ use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 use crate::kind::{FormerBlock, ParamProblem};
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
-use crate::kinds::line::section::{is_header, section_end};
+use crate::kinds::line::section::{is_header, refuse_repeated_section, section_end};
 use crate::kinds::line::text_file::{PartChange, edit_text};
 
 /// The wanted part of a file.
@@ -102,6 +102,7 @@ impl FileEdit for PartEdit {
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         edit_text(before, self.absent, self.create, |lines| match &self.part {
             ManagedPart::Line { line, versions } => {
+                self.require_single_section(lines, line.as_deref(), versions.as_ref())?;
                 self.edit_line(lines, self.region(lines), line.as_deref(), versions.as_ref())
             }
             ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
@@ -185,6 +186,21 @@ impl PartScope for PartEdit {
 }
 
 impl PartEdit {
+    fn require_single_section(
+        &self,
+        lines: &TextLines<'_>,
+        line: Option<&str>,
+        versions: Option<&LinePattern>,
+    ) -> Result<(), Fault> {
+        let InsertPosition::Below(text) = &self.position else { return Ok(()) };
+        let Some(anchor) = self.find_place(lines, text) else { return Ok(()) };
+        refuse_repeated_section(lines, anchor, |body| match line {
+            Some(line) if body == line.as_bytes() => self.absent,
+            _ if self.absent => versions.is_some_and(|versions| versions.matches(body)),
+            _ => versions.is_some_and(|versions| versions.matches_active(body)),
+        })
+    }
+
     /// The numbers of the lines that count.
     fn region(&self, lines: &TextLines<'_>) -> Range<usize> {
         // A header is in no section.
@@ -407,6 +423,18 @@ mod tests {
         assert_eq!(edited(&version("k yes", "#k "), "#k no\r\nz"), "k yes\r\nz");
         assert_eq!(edited(&version("k yes", "k "), "k no"), "k yes");
         assert_eq!(edited(&version("k yes", "k "), "k yes\n"), "=");
+    }
+
+    #[test]
+    fn a_contradicting_line_in_a_repeated_section_is_refused() {
+        let wanted = PartEdit { position: InsertPosition::Below("[s]".to_owned()), ..version("k=1", "k=") };
+        let absent = PartEdit { absent: true, ..wanted.clone() };
+        for edit in [&wanted, &absent] {
+            let refusal = edited(edit, "[s]\nk=1\n[t]\nk=2\n[s] # again\nk=3\n");
+            assert!(refusal.contains("more than once, and line 6 matches"), "{refusal}");
+        }
+        assert_eq!(edited(&wanted, "[s]\nk=1\n[s]\nk=1\nj=2\n[t]\nk=2\n"), "=");
+        assert!(edited(&absent, "[s]\n[s]\nk=1\n").contains("more than once"));
     }
 
     #[test]

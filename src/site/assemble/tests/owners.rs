@@ -107,3 +107,15 @@ fn homes_are_neither_removed_nor_replaced() {
     assert_eq!(found("  archive:\n  - {name: a, path: /srv/apple, source: /a.tgz}\n"), "");
     assert_eq!(found("  archive:\n  - {name: a, path: /srv/app/home, source: /a.tgz}\n"), "");
 }
+
+#[test]
+fn all_editors_of_a_file_write_in_place_or_none_does() {
+    let scratch = tempfile::tempdir().unwrap();
+    let found = |second: &str| {
+        let first = "{name: a, path: /f, line: a, unsafe_writes: true}";
+        problems(scratch.path(), &format!("  line:\n  - {first}\n  - {{name: b, line: b, {second}}}\n"))
+    };
+    assert!(found("path: /f").contains("line[b]: would replace /f, which line[a] writes in place"));
+    assert_eq!(found("path: /f, unsafe_writes: true"), "");
+    assert_eq!(found("path: /g"), "");
+}

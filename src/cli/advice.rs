@@ -144,7 +144,7 @@ pub(super) fn improve(error: &mut Error, arguments: &[OsString]) {
         // In `deploy --check DIR` and `enroll -i INVENTORY`, the option consumes the required argument.
         ErrorKind::MissingRequiredArgument => {
             if command_path(arguments) == "apply" && text(ContextKind::InvalidArg).contains("--agent") {
-                let advice = "without --agent or --ssh, `apply` changes this host at once, with no prompt and no \
+                let advice = "without --agent or --ssh, `apply` changes this host immediately, with no prompt and no \
                     rollback. To preview the changes, run `mgmt plan FILE`";
                 replace_advice(error, advice.to_owned());
             } else if let Some(option) =

@@ -82,7 +82,8 @@ pub struct AccessOutlook<'a> {
 #[derive(Default)]
 struct Account {
     name: String,
-    is_root: bool,
+    /// `None` for an account that is still to be created.
+    uid: Option<u32>,
     home: PathBuf,
     groups: BTreeSet<String>,
     has_shell: Certainty,
@@ -161,7 +162,7 @@ impl<'a> AccessOutlook<'a> {
         let shell = declared.and_then(|login| login.shell.as_ref()).or(user.as_ref().map(|user| &user.shell));
         Ok(Some(Account {
             name: name.to_owned(),
-            is_root: user.as_ref().is_some_and(|user| user.uid == 0),
+            uid: user.as_ref().map(|user| user.uid),
             groups,
             has_shell: shell.map_or(Certainty::Yes, |shell| gives_shell(shell)),
             home: user.map_or_else(|| Path::new("/home").join(name), |user| user.home),
@@ -193,8 +194,8 @@ impl<'a> AccessOutlook<'a> {
         let has_exact_keys = self.is_declared(&DependencyKey::exact_keys_of(&account.name));
         let mut keys = Vec::new();
         for file in files.filter(|file| !(has_exact_keys && file.ends_with(DEFAULT_KEY_FILES[0]))) {
-            let file = file.replace("%h", &account.home.to_string_lossy()).replace("%u", &account.name);
-            let text = self.files.read(&account.home.join(file))?.unwrap_or_default();
+            let path = sshd_config::key_file_path(file, &account.name, account.uid, &account.home);
+            let text = self.files.read(&path)?.unwrap_or_default();
             let staying = text.lines().filter(|line| key_fingerprint(line).is_some_and(|key| !is_ending(key)));
             keys.extend(staying.map(str::to_owned));
         }
@@ -238,7 +239,8 @@ impl<'a> AccessOutlook<'a> {
     fn can_log_in_as(&self, account: &Account, sshd: &SshdConfig, client: SshdClient<'_>) -> io::Result<Certainty> {
         let value = |keyword, default: &str| sshd.value(keyword, client).unwrap_or_else(|| default.to_owned());
         let password = self.password(&account.name)?;
-        let root_login = if account.is_root { value("permitrootlogin", "prohibit-password") } else { "yes".into() };
+        let root_login =
+            if account.uid == Some(0) { value("permitrootlogin", "prohibit-password") } else { "yes".into() };
         let uses_pam = value("usepam", "no") == "yes";
         if matches!(&*root_login, "no" | "forced-commands-only") || (password == PasswordState::Locked && !uses_pam) {
             return Ok(Certainty::No);
@@ -278,7 +280,7 @@ impl<'a> AccessOutlook<'a> {
 
     fn has_sudo(&self, account: &Account, sudo: &SudoPolicy) -> io::Result<Certainty> {
         let is_granted = match sudo.full_sudo(&account.name, &account.groups) {
-            _ if account.is_root => true,
+            _ if account.uid == Some(0) => true,
             Some(FullSudo::WithoutPassword) => true,
             Some(FullSudo::WithOwnPassword) => self.password(&account.name)? == PasswordState::Usable,
             None => false,
@@ -352,7 +354,7 @@ impl<'a> AccessOutlook<'a> {
     /// A file cannot be read.
     pub fn keeps_credentials(&self, name: &str, counts_password: bool) -> io::Result<bool> {
         let Some(user) = self.host.accounts.local_user(name).map_err(io::Error::other)? else { return Ok(false) };
-        let account = Account { name: user.name, home: user.home, ..Account::default() };
+        let account = Account { name: user.name, uid: Some(user.uid), home: user.home, ..Account::default() };
         let sshd = SshdConfig::read(&self.host.machine.path(sshd_config::MAIN_FILE), self.files)?.unwrap_or_default();
         let configured = sshd.all("authorizedkeysfile").flat_map(|setting| &setting.arguments).map(String::as_str);
         Ok(!self.remaining_keys(&account, configured.chain(DEFAULT_KEY_FILES))?.is_empty()

@@ -97,7 +97,10 @@ fn a_change_that_breaks_sshd_or_sudo_is_refused_without_a_check() {
     host.sh(&format!("touch /etc/ssh/linked.conf; ln -s ../linked.conf {DROP_INS}"));
     host.expect_apply("file: [{path: /etc/ssh/linked.conf, content: Wrong}]", 1, &["`sshd -t` would fail"]);
     host.expect_apply("file: [{path: /etc/sudoers, mode: '0666'}]", 1, &["sudo ignores it"]);
-    host.expect_apply("file: [{path: /etc/ssh/ssh_host_ed25519_key, mode: '0644'}]", 1, &["sshd ignores a host key"]);
+    for mode in ["0644", "0640"] {
+        let key = format!("file: [{{path: /etc/ssh/ssh_host_ed25519_key, mode: '{mode}'}}]");
+        host.expect_apply(&key, 1, &["sshd ignores a host key"]);
+    }
     let new_key = "exec: [{name: key, shell: /bin/sh, cmd: 'sleep 1; ssh-keygen -qt ed25519 -N \"\" -f /etc/ssh/own_key', creates: /etc/ssh/own_key}]";
     host.expect_apply(
         &format!("file: [{{path: {DROP_INS}/k.conf, content: HostKey /etc/ssh/own_key}}], {new_key}"),

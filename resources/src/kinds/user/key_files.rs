@@ -38,7 +38,8 @@ impl KeyFiles {
                 Some(patterns) => patterns.iter().map(String::as_str).filter(|it| *it != "none").collect(),
                 None => DEFAULT_KEY_FILES.to_vec(),
             };
-            files.paths.extend(patterns.into_iter().map(|pattern| expand(pattern, user)));
+            let path_of = |pattern| sshd_config::key_file_path(pattern, &user.name, Some(user.uid), &user.home);
+            files.paths.extend(patterns.into_iter().map(path_of));
             files.has_command |= config.value("authorizedkeyscommand", client).is_some_and(|it| it != "none");
         }
         Some(files)
@@ -81,10 +82,4 @@ impl KeyFiles {
 fn key_lines(path: &Path) -> io::Result<Vec<String>> {
     let text = PresentFiles.read(path)?.unwrap_or_default();
     Ok(text.lines().filter(|line| key_fingerprint(line).is_some()).map(str::to_owned).collect())
-}
-
-fn expand(pattern: &str, user: &AccountUser) -> PathBuf {
-    let path = pattern.replace("%h", &user.home.to_string_lossy()).replace("%u", &user.name);
-    let path = path.replace("%U", &user.uid.to_string());
-    user.home.join(path.strip_prefix("~/").unwrap_or(&path))
 }

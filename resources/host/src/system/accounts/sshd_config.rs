@@ -224,6 +224,16 @@ impl Reader<'_> {
     }
 }
 
+/// The file that an argument of `AuthorizedKeysFile` names for a user.
+pub fn key_file_path(pattern: &str, name: &str, uid: Option<u32>, home: &Path) -> PathBuf {
+    let path = pattern.replace("%h", &home.to_string_lossy()).replace("%u", name);
+    let path = match uid {
+        Some(uid) => path.replace("%U", &uid.to_string()),
+        None => path,
+    };
+    home.join(path.strip_prefix("~/").unwrap_or(&path))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -234,6 +244,15 @@ mod tests {
         let files = [(MAIN_FILE, main), ("/etc/ssh/d/a.conf", drop_in), ("/etc/ssh/d/a.conf.bak", "Port 9")];
         let files = BTreeMap::from(files.map(|(path, text)| (PathBuf::from(path), text.to_owned())));
         SshdConfig::read(Path::new(MAIN_FILE), &files).map(Option::unwrap)
+    }
+
+    #[test]
+    fn a_key_file_may_be_named_by_home_name_or_uid() {
+        let path = |pattern| key_file_path(pattern, "ops", Some(1000), Path::new("/home/ops"));
+        for pattern in [".ssh/keys", "~/.ssh/keys", "%h/.ssh/keys"] {
+            assert_eq!(path(pattern), Path::new("/home/ops/.ssh/keys"));
+        }
+        assert_eq!(path("/etc/ssh/%u/%U"), Path::new("/etc/ssh/ops/1000"));
     }
 
     #[test]

@@ -12,7 +12,10 @@ use super::managed_text::path_of;
 use crate::kind::ResourceRelations;
 
 const GROUP_WRITABLE: u32 = 0o020;
+const ANY_FOR_GROUP: u32 = 0o070;
 const ANY_FOR_OTHERS: u32 = 0o007;
+/// Where this group exists, as on Red Hat, sshd lets it read the host keys.
+const HOST_KEY_GROUP: &str = "ssh_keys";
 pub(super) const WORLD_WRITABLE: u32 = 0o002;
 const SSH_DIRECTORY: &str = "/etc/ssh";
 /// An include may lead out of the watched directory, so a warning is checked again after this time.
@@ -61,8 +64,12 @@ impl AccessProgram {
         let mode = decisions.get("mode").and_then(|mode| u32::from_str_radix(mode, 8).ok()).unwrap_or(0);
         let name = path.file_name()?.to_str()?;
         match self {
-            Self::Sshd => (name.starts_with("ssh_host_") && name.ends_with("_key") && mode & ANY_FOR_OTHERS != 0)
-                .then_some("sshd ignores a host key that others can access. Use `mode: '0600'`"),
+            Self::Sshd => {
+                let is_host_key = name.starts_with("ssh_host_") && name.ends_with("_key");
+                let lacks_key_group = || matches!(host.accounts.local_group(HOST_KEY_GROUP), Ok(None));
+                (is_host_key && (mode & ANY_FOR_OTHERS != 0 || mode & ANY_FOR_GROUP != 0 && lacks_key_group()))
+                    .then_some("sshd ignores a host key that others can access. Use `mode: '0600'`")
+            }
             Self::Sudo => {
                 let differs = |part, root| decisions.get(part).is_some_and(|value| value != root);
                 let has_other_group = differs("group", "root") || differs("gid", "0");

@@ -78,7 +78,7 @@ impl GraphChanges {
 
     /// Decides on the repair of `own`, and returns a guard to hold until the repair has ended.
     ///
-    /// If the graph as a whole fails the test, a change that passes alone still goes ahead. So does one that only
+    /// If the graph as a whole fails the test or cannot be tested, a change that passes alone still goes ahead. So does one that only
     /// removes text. A mistake in one file therefore delays no revocation in another.
     pub(super) async fn admit(
         &self,
@@ -86,7 +86,7 @@ impl GraphChanges {
         test: &SyntaxTest,
         cause: Cause,
     ) -> Result<Option<MutexGuard<'static, ()>>, Fault> {
-        if !self.fails(test, cause).await? {
+        if self.passes(test, cause).await? {
             return Ok(None);
         }
         let turn = SINGLE_CHANGE.lock().await;
@@ -106,16 +106,16 @@ impl GraphChanges {
         }
     }
 
-    async fn fails(&self, test: &SyntaxTest, cause: Cause) -> Result<bool, Fault> {
+    async fn passes(&self, test: &SyntaxTest, cause: Cause) -> Result<bool, Fault> {
         let mut passed_at = self.passed_at.lock().await;
         if matches!(cause, Cause::First | Cause::Reload) && passed_at.is_some_and(|time| time.elapsed() < PASS_VALIDITY)
         {
-            return Ok(false);
+            return Ok(true);
         }
         let texts = self.removals.get().into_iter().flatten().chain(self.declared.iter().map(|(text, _)| text));
-        let has_failed = matches!(test.run(texts.cloned().collect(), &self.key_paths).await?, TestResult::Failed(_));
-        *passed_at = (!has_failed).then(Instant::now);
-        Ok(has_failed)
+        let has_passed = matches!(test.run(texts.cloned().collect(), &self.key_paths).await?, TestResult::Passed);
+        *passed_at = has_passed.then(Instant::now);
+        Ok(has_passed)
     }
 }
 

@@ -105,6 +105,7 @@ fn a_refresh_is_never_dropped_silently() {
     let host = SystemdHost::boot();
     host.sh("rm -rf /var/lib/mgmt /etc/mgmt");
     let daemon = "[Service]\nExecStart=sleep infinity";
+    let timer = r"printf '[Timer]\nOnActiveSec=1d\n' >/etc/systemd/system/job.timer; systemctl start job.timer";
     let (output, state) = notify(
         &host,
         "failed",
@@ -118,6 +119,7 @@ fn a_refresh_is_never_dropped_silently() {
         ("once", "[Service]\nType=oneshot\nExecStart=false", "systemctl enable once; ! systemctl start once", "failed"),
         ("unmet", &format!("[Unit]\nConditionPathExists=/no\n{daemon}"), "systemctl enable --now unmet", "inactive"),
         ("disabled", daemon, "true", "inactive"),
+        ("job", "[Service]\nType=exec\nExecStart=/missing", &format!("{timer}; ! systemctl start job"), "failed"),
     ] {
         let (output, state) = notify(&host, name, unit, preparation);
         assert!(state == expected && !output.contains("warning"), "{name} is {state}: {output}");

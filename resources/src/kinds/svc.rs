@@ -99,9 +99,10 @@ When another resource changes and notifies the service (a refresh), mgmt reloads
 not support reloading. A plan shows which. A unit that mgmt has just started is not refreshed, except at the end of
 a list with `ordered: true`. If a service ignores some settings on reload, set `refresh: restart` or `refreshcmd`.
 
-A notified unit that has failed is restarted, unless it is declared stopped, masked or a one-shot. A stopped unit
-without `state` stays stopped. If it is enabled, mgmt warns, unless it is a one-shot, is activated by a socket, timer or
-path unit, or has an unmet condition. To have a stopped unit started, set `state: running`.
+A notified unit that has failed is restarted, unless it is declared stopped or disabled, or is masked, a one-shot or a
+timer's job. A stopped unit without `state` stays stopped. If it is enabled, mgmt warns, unless it is a one-shot, is
+activated by a socket, timer or path unit, or has an unmet condition. To have a stopped unit started, set
+`state: running`.
 
 A service may not accept a reload right after its start, for example by its package. During its first 20 seconds, mgmt
 therefore repeats a failed reload or `refreshcmd`, and restarts the service if the reload ended it.
@@ -164,7 +165,8 @@ stop, mgmt keeps its files.
 ## Limits
 
 nginx can reject a reload although systemd reports success, for example if a port is in use. mgmt therefore waits for a
-new worker process, and fails the resource if none starts. For other services, mgmt relies on systemd's result.
+new worker process, and fails the resource if none starts. It does the same after a `refreshcmd` that contains the word
+`reload`. For other services, mgmt relies on systemd's result.
 
 mgmt postpones service repairs and refreshes while a package manager runs or the host shuts down. The resource fails
 unless systemd is the host's init system.",

@@ -254,7 +254,9 @@ impl Resource for User {
         if present.is_some() && desired.expires.is_none() && self.has_access_ended().await? {
             differences.push(UserDifference::AccessEnded(objects::earlier_expiry(&self.name, &self.host)?));
         }
-        if let Some(password) = desired.initial_password.clone().filter(|_| present.is_some() && context.is_unfinished)
+        if present.is_some()
+            && (context.is_unfinished || context.has_failed)
+            && let Some(password) = desired.initial_password.clone()
             && self.lacks_password().await?
         {
             differences.push(UserDifference::Password(password));

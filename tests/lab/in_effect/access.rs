@@ -247,3 +247,16 @@ fn a_user_may_change_an_initial_password() {
     host.wait_until_right();
     assert_ne!(present(), hash);
 }
+
+#[test]
+fn an_initial_password_that_could_not_be_set_is_set_by_the_next_apply() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    let (host, hash) = (boot(&[]), "$5$labsalt$PiT.ZLL.ABXEa9b12Tes42gIHr0N7kvn/8te0XwqnAB");
+    let keys = format!("authorized_keys: ['{}']", public_key(&host, "new"));
+    let user = format!("user: [{{name: bert, password: '{hash}', update_password: on_create, {keys}}}]");
+    host.sh("mount --bind /bin/false /usr/sbin/chpasswd");
+    host.expect_apply(&user, 1, &["chpasswd"]);
+    host.sh("umount /usr/sbin/chpasswd");
+    host.expect_apply(&user, 0, &[]);
+    assert_eq!(host.sh("getent shadow bert | cut -d: -f2").trim(), hash);
+}

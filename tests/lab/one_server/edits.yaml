@@ -119,6 +119,12 @@
     sed -i 's/listen 8080;/& listen 22;/' nginx.conf
   ends: rolled-back
   says: "svc[nginx]"
+- name: a second port that is in use, with a reload command
+  edit: |-
+    sed -i 's/listen 8080;/& listen 22;/' nginx.conf
+    sed -i '/^  svc:/,$s/^  - name: nginx$/&\n    refreshcmd: nginx -s reload/' graph.yaml
+  ends: rolled-back
+  says: "nginx rejected the new configuration"
 - name: the virtual host is dropped
   edit: |-
     sed -i '/conf.d.shop.conf/,+2d' graph.yaml

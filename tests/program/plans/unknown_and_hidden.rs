@@ -106,6 +106,10 @@ fn each_member_of_a_tree_has_its_own_diff_and_its_own_privacy() {
     let record = directory.mgmt(["plan", "graph.yaml", "--json"]).shows(0, &["+new code"]).out;
     assert!(!plan.contains("new key") && !record.contains("new key"), "{plan}{record}");
     directory.mgmt(["plan", "graph.yaml", "--show-private"]).shows(0, &["-old key\n    +new key\n"]);
+
+    std::fs::set_permissions(directory.path("app"), std::fs::Permissions::from_mode(0o700)).unwrap();
+    let plan = directory.mgmt(["plan", "graph.yaml"]).shows(0, &["/app/shop.py:\n    (contents hidden"]).out;
+    assert!(!plan.contains("new code"), "{plan}");
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl ReplaceEdit {
         let (Some(below), None) = (&self.below, &self.above) else { return Ok(()) };
         let lines = TextLines::parse(text);
         let Some(anchor) = find_number(&lines, below) else { return Ok(()) };
-        refuse_repeated_section(&lines, anchor, |line| {
+        refuse_repeated_section(&lines, anchor, below, |line| {
             self.substitution.apply(line, usize::MAX).is_some_and(|replaced| replaced != line)
         })
     }

@@ -27,13 +27,16 @@ pub(super) fn section_end(lines: &TextLines<'_>, anchor: usize) -> Option<usize>
 pub(super) fn refuse_repeated_section(
     lines: &TextLines<'_>,
     anchor: usize,
+    below: &str,
     would_change: impl Fn(&[u8]) -> bool,
 ) -> Result<(), Fault> {
     let Some(end) = section_end(lines, anchor) else { return Ok(()) };
     let mut is_same_section = false;
     for (number, line) in (end..).zip(lines.texts(end, lines.count())) {
         if is_header(line) {
-            is_same_section = header_name(line) == header_name(lines.text(anchor));
+            // A comment in `below` may tell the sections apart.
+            is_same_section = header_name(line) == header_name(lines.text(anchor))
+                && line.trim_ascii().starts_with(below.trim().as_bytes());
         } else if is_same_section && would_change(line) {
             return Err(Fault::new(format!(
                 "the section in `below` occurs more than once, and line {} matches too. Merge the sections, or give \

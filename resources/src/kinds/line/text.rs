@@ -194,7 +194,7 @@ impl PartEdit {
     ) -> Result<(), Fault> {
         let InsertPosition::Below(text) = &self.position else { return Ok(()) };
         let Some(anchor) = self.find_place(lines, text) else { return Ok(()) };
-        refuse_repeated_section(lines, anchor, |body| match line {
+        refuse_repeated_section(lines, anchor, text, |body| match line {
             Some(line) if body == line.as_bytes() => self.absent,
             _ if self.absent => versions.is_some_and(|versions| versions.matches(body)),
             _ => versions.is_some_and(|versions| versions.matches_active(body)),
@@ -435,6 +435,8 @@ mod tests {
         }
         assert_eq!(edited(&wanted, "[s]\nk=1\n[s]\nk=1\nj=2\n[t]\nk=2\n"), "=");
         assert!(edited(&absent, "[s]\n[s]\nk=1\n").contains("more than once"));
+        let named = PartEdit { position: InsertPosition::Below("[s] # a".to_owned()), ..wanted };
+        assert_eq!(edited(&named, "[s] # a\nk=2\n[s] # b\nk=3\n"), "[s] # a\nk=1\n[s] # b\nk=3\n");
     }
 
     #[test]

@@ -35,7 +35,9 @@ impl StoppedRefresh {
             let why = "it is a one-shot unit that has failed; to run it again, set `state: running`";
             return Ok(if is_lost { Self::Missed(why.to_owned()) } else { Self::Needless });
         } else if unit.active == ActiveState::Failed {
-            return Ok(Self::Restart);
+            let is_scheduled = unit.triggered_by.iter().any(|trigger| trigger.ends_with(".timer"));
+            let is_standby = desired.startup == Some(StartupState::Disabled);
+            return Ok(if is_scheduled || is_standby { Self::Needless } else { Self::Restart });
         } else if !unit.triggered_by.is_empty() || !manager.unmet_conditions(&unit.id).await?.is_empty() {
             return Ok(Self::Needless);
         }

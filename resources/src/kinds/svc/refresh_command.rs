@@ -21,6 +21,11 @@ pub(super) struct RefreshCommand {
 }
 
 impl RefreshCommand {
+    /// Whether it reloads the configuration, as `nginx -s reload` does, and `nginx -s reopen` does not.
+    pub(super) fn reloads(&self) -> bool {
+        self.text.split_whitespace().any(|word| word == "reload")
+    }
+
     /// Runs the command, which has to succeed.
     pub(super) async fn run(&self, stop: &StopSignal) -> Result<(), Fault> {
         let mut tool = Tool::new("/bin/sh").arg("-c").arg(&self.text).within(COMMAND_TIMEOUT);

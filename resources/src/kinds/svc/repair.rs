@@ -558,10 +558,14 @@ impl Svc {
         self.run_check(context).await?;
         // The command may restart the unit.
         self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
+        let nginx = if command.reloads() { NginxWorkers::of(self.manager(), &self.unit).await? } else { None };
         if !self.reload_patiently(unit, context, || command.run(&context.stop)).await? {
             return self.restart(context).await.map(|()| Applied::changed("restarted"));
         }
         self.confirm_running("refreshcmd", context).await?;
+        if let Some(nginx) = nginx {
+            nginx.confirm_reload(context).await?;
+        }
         self.report_refresh("ran refreshcmd", unit).await
     }
 

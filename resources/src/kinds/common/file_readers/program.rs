@@ -12,8 +12,8 @@ use super::managed_text::path_of;
 use crate::kind::ResourceRelations;
 
 const GROUP_WRITABLE: u32 = 0o020;
-const ANY_FOR_GROUP: u32 = 0o070;
-const ANY_FOR_OTHERS: u32 = 0o007;
+const GROUP_READABLE: u32 = 0o040;
+const ANY_FOR_GROUP_OR_OTHERS: u32 = 0o077;
 /// Where this group exists, as on Red Hat, sshd lets it read the host keys.
 const HOST_KEY_GROUP: &str = "ssh_keys";
 pub(super) const WORLD_WRITABLE: u32 = 0o002;
@@ -66,8 +66,11 @@ impl AccessProgram {
         match self {
             Self::Sshd => {
                 let is_host_key = name.starts_with("ssh_host_") && name.ends_with("_key");
-                let lacks_key_group = || matches!(host.accounts.local_group(HOST_KEY_GROUP), Ok(None));
-                (is_host_key && (mode & ANY_FOR_OTHERS != 0 || mode & ANY_FOR_GROUP != 0 && lacks_key_group()))
+                let has_key_group = is_host_key
+                    && decisions.get("group").is_none_or(|group| group == HOST_KEY_GROUP)
+                    && matches!(host.accounts.local_group(HOST_KEY_GROUP), Ok(Some(_)));
+                let allowed = if has_key_group { GROUP_READABLE } else { 0 };
+                (is_host_key && mode & ANY_FOR_GROUP_OR_OTHERS & !allowed != 0)
                     .then_some("sshd ignores a host key that others can access. Use `mode: '0600'`")
             }
             Self::Sudo => {

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use mgmt_engine::resource::{ContentChange, WrittenFile};
+use mgmt_host::system::files::is_world_readable;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 
 use super::FileDrift;
@@ -60,21 +61,24 @@ impl FileDrift {
                 }
                 TreeAction::Link(_) | TreeAction::Remove => continue,
             };
+            let path = self.desired.path.join(&step.path);
+            let is_in_private_directory =
+                is_root_private || step.path.ancestors().any(|it| private_directories.contains(it));
             let read_change = || {
                 let after = Member::read(source.as_ref()?, &step.path)?;
                 let before = if is_new { None } else { Some(Member::read(root.as_ref()?, &step.path)?) };
                 let is_public = mode & 0o004 != 0 && after.is_public && before.as_ref().is_none_or(|it| it.is_public);
-                Some(ContentChange { before: before.map(|it| it.bytes), after: Some(after.bytes), hidden: !is_public })
+                let hidden = !is_public || is_in_private_directory || !is_world_readable(&path);
+                Some(ContentChange { before: before.map(|it| it.bytes), after: Some(after.bytes), hidden })
             };
             let change = if room > 0 { read_change() } else { None };
             let size = change.iter().flat_map(|it| it.before.iter().chain(&it.after)).map(Vec::len).sum();
             room = room.saturating_sub(size);
             files.push(WrittenFile {
-                path: self.desired.path.join(&step.path),
+                path,
                 change,
                 created_as: is_new.then(|| self.describe_new(mode)),
-                is_in_private_directory: is_root_private
-                    || step.path.ancestors().any(|it| private_directories.contains(it)),
+                is_in_private_directory,
             });
         }
         files

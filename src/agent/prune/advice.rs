@@ -4,14 +4,15 @@
 //! access. It recommends `mgmt undo` only if that restores the file as it was before mgmt managed it.
 
 use std::cell::OnceCell;
-use std::path::Path;
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::plural::some_of;
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_host::HostServices;
-use mgmt_host::safety::undo::KeptVersion;
+use mgmt_host::safety::undo::{KeptVersion, UndoStore};
 use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::{RealPaths, remote_mounts};
@@ -26,8 +27,8 @@ use crate::kinds::subject_of;
 /// Advises on the remnants of one list.
 pub(super) struct Advisor<'h> {
     pub(super) host: &'h Arc<HostServices>,
-    /// Most lists need none of them.
-    versions: OnceCell<Vec<KeptVersion>>,
+    /// The backups of each real path, oldest first. Most lists need none of them.
+    versions: OnceCell<HashMap<PathBuf, Vec<KeptVersion>>>,
 }
 
 /// The shortest argument by which `mgmt prune` finds exactly this remnant.
@@ -108,18 +109,23 @@ impl<'h> Advisor<'h> {
         {
             return None;
         }
-        let versions = self.versions.get_or_init(|| {
-            store.versions().unwrap_or_else(|error| {
-                tracing::debug!("cannot look for the originals of remnants: {error}");
-                Vec::new()
-            })
-        });
-        let is_version = |it: &&KeptVersion| {
-            it.path.file_name() == path.file_name() && RealPaths::default().of_entry(&it.path) == path
-        };
-        let version = versions.iter().filter(is_version).rfind(|it| FileStamp::of(&it.stored) == Some(original))?;
+        let versions = self.versions.get_or_init(|| versions_by_path(store)).get(path)?;
+        let version = versions.iter().rfind(|it| FileStamp::of(&it.stored) == Some(original))?;
         (store.retains(version, Clock::wall()) && !are_equal_links(path, &version.stored)).then_some(version)
     }
+}
+
+fn versions_by_path(store: &UndoStore) -> HashMap<PathBuf, Vec<KeptVersion>> {
+    let versions = store.versions().unwrap_or_else(|error| {
+        tracing::debug!("cannot look for the originals of remnants: {error}");
+        Vec::new()
+    });
+    let mut real_paths = RealPaths::default();
+    let mut by_path = HashMap::<_, Vec<_>>::new();
+    for version in versions {
+        by_path.entry(real_paths.of_entry(&version.path)).or_default().push(version);
+    }
+    by_path
 }
 
 /// A restored link does not get its former time.

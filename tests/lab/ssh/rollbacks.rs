@@ -73,7 +73,8 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     assert_first_version(&hosts);
 
     start_long_soak();
-    hosts.expect("kill -KILL $(cat apply.pid); pkill -x ssh", 0, &[]);
+    // ssh may already have ended with its parent.
+    hosts.expect("kill -KILL $(cat apply.pid) && { pkill -x ssh || true; }", 0, &[]);
     a.reset();
     a.wait_for("journalctl -u mgmt-apply-rescue", "rolled back: the host rebooted");
     assert_first_version(&hosts);
@@ -182,7 +183,8 @@ fn an_apply_over_ssh_takes_earlier_and_later_applies_into_account() {
     hosts.write_site(&format!("{check}\nresources: {{file: [{{path: /etc/motd, content: killed}}]}}"));
     hosts.start("apply", &apply);
     a.wait_for("ls /run/checking", "/run/checking\n");
-    hosts.expect("kill -KILL $(cat apply.pid); pkill -x ssh", 0, &[]);
+    // ssh may already have ended with its parent.
+    hosts.expect("kill -KILL $(cat apply.pid) && { pkill -x ssh || true; }", 0, &[]);
     a.sh("systemctl kill -s KILL mgmt-apply");
     a.write("/srv/local.yaml", "resources: {file: [{path: /etc/motd, content: local}]}");
     a.wait_for("/var/lib/mgmt/.ssh/mgmt apply /srv/local.yaml 2>&1", "will no longer be rolled back");

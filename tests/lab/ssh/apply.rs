@@ -218,7 +218,8 @@ fn prune_under_one_name(hosts: &SshHosts) {
     write_files(hosts, "base one two three", &root);
     hosts.expect(apply, 0, &[]);
     write_files(hosts, "base one two", switch);
-    hosts.expect("cp -r /srv/site copy; sed -i /one/d copy/graph.yaml; mgmt plan copy --ssh a", 0, &["another path"]);
+    let copy = "cp -r /srv/site copy; sed -i s,/etc/,/etc/other-, copy/graph.yaml";
+    hosts.expect(&format!("{copy}; mgmt plan copy --ssh a"), 0, &["another path"]);
     hosts.expect(apply, 0, &["- file[/etc/three]", "warning on a: remnant user[root]", "could lock you out"]);
     hosts["a"].sh("test ! -e /etc/three && ! grep lost ~root/.ssh/authorized_keys");
 

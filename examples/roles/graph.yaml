@@ -13,8 +13,6 @@ use:
 - hosts: ['web*']
   module: ssh-hardening
 - hosts: ['web*']
-  module: haproxy
-- hosts: ['web*']
   module: nginx
   with:
     upstreams:
@@ -29,6 +27,9 @@ use:
       aliases:
       - www.shop.example.com
       upstream: shop
+# haproxy waits for a backend, so it must come after nginx.
+- hosts: ['web*']
+  module: haproxy
 - hosts: ['db*']
   module: security
   with:

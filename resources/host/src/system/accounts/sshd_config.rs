@@ -248,9 +248,9 @@ mod tests {
 
     #[test]
     fn a_key_file_may_be_named_by_home_name_or_uid() {
-        let path = |pattern| key_file_path(pattern, "ops", Some(1000), Path::new("/home/ops"));
+        let path = |pattern| key_file_path(pattern, "ops", Some(1000), Path::new("/srv/ops"));
         for pattern in [".ssh/keys", "~/.ssh/keys", "%h/.ssh/keys"] {
-            assert_eq!(path(pattern), Path::new("/home/ops/.ssh/keys"));
+            assert_eq!(path(pattern), Path::new("/srv/ops/.ssh/keys"));
         }
         assert_eq!(path("/etc/ssh/%u/%U"), Path::new("/etc/ssh/ops/1000"));
     }

@@ -238,8 +238,8 @@ pub struct Schedule {
     advancing: usize,
     /// The slots of the [checkpoints](crate::graph::OrderedLists::checkpoints).
     checkpoints: Vec<u32>,
-    /// Whether everything has been paused since the graph was loaded, so that its ordered lists have not really run.
-    is_loaded_while_paused: bool,
+    /// Whether everything was paused before the ordered lists had ended. Checks then pass checkpoints that repairs must not.
+    has_paused_lists: bool,
     /// Number of actions that were pulled and have not ended.
     running: usize,
     /// The number of the last event: see [`vertex`].
@@ -286,7 +286,7 @@ impl Schedule {
             activities: ActivityCounts::default(),
             advancing: 0,
             checkpoints: Vec::new(),
-            is_loaded_while_paused: false,
+            has_paused_lists: false,
             running: 0,
             revision: 1,
             generation_count: 0,

@@ -23,7 +23,9 @@ impl Schedule {
             return;
         }
         self.paused = paused;
-        if !self.paused.everything && std::mem::take(&mut self.is_loaded_while_paused) {
+        if self.paused.everything {
+            self.has_paused_lists |= self.checkpoints.iter().any(|slot| !self.vertices[*slot as usize].is_clean());
+        } else if std::mem::take(&mut self.has_paused_lists) {
             for slot in self.checkpoints.clone() {
                 self.raise(self.ticket_of(slot), Cause::Reload, now);
             }

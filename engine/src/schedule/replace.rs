@@ -70,7 +70,7 @@ impl Schedule {
         self.link_replacements(graph);
         self.checkpoints = graph.lists().checkpoints.iter().map(|number| self.slots[*number]).collect();
         if recheck_failed {
-            self.is_loaded_while_paused = self.paused.everything;
+            self.has_paused_lists = self.paused.everything;
             self.reopen_checkpoints(now);
         }
         self.replace_edges(graph);
@@ -167,7 +167,8 @@ impl Schedule {
                 from.has_succeeded() && from.only_restores && !graph.lists().copiers.contains(&edge.from);
             from.was_ok() || !has_only_drift
         } else {
-            let is_new = !vertex(edge.to).was_ok() && !vertex(edge.to).has_succeeded();
+            // `was_ok` would include a vertex that was only checked during a pause.
+            let is_new = !vertex(edge.to).only_restores && !vertex(edge.to).has_succeeded();
             !edge.in_list || is_new || graph.lists().copiers.contains(&edge.to)
         }
     }

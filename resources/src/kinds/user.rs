@@ -254,12 +254,10 @@ impl Resource for User {
         if present.is_some() && desired.expires.is_none() && self.has_access_ended().await? {
             differences.push(UserDifference::AccessEnded(objects::earlier_expiry(&self.name, &self.host)?));
         }
-        if present.is_some()
+        if let Some(user) = &present
             && (context.is_unfinished || context.has_failed)
-            && let Some(password) = desired.initial_password.clone()
-            && self.lacks_password().await?
         {
-            differences.push(UserDifference::Password(password));
+            differences.extend(self.rest_of_creation(desired, user).await?);
         }
         if let Some(user) = present.as_ref().filter(|_| differences.is_empty()) {
             return self.without_drift(user).await;
@@ -397,11 +395,25 @@ impl User {
         }
     }
 
-    /// Whether the account is as useradd leaves it, because its creation failed halfway.
-    async fn lacks_password(&self) -> Result<bool, Fault> {
+    /// What is left to do after a creation that failed halfway. Later checks compare neither of these two things.
+    async fn rest_of_creation(&self, desired: &Desired, user: &AccountUser) -> Result<Option<UserDifference>, Fault> {
+        let lacks_home = compare::creates_home(desired) == Some(true) && !user.home.exists();
+        if !lacks_home && desired.initial_password.is_none() {
+            return Ok(None);
+        }
         let name = self.name.clone();
         let entry = run_blocking(move || shadow::read_entry(Path::new(SHADOW_FILE), &name)).await??;
-        Ok(entry.is_some_and(|entry| ["!", "!!"].contains(&entry.password.reveal())))
+        let is_as_useradd_left_it = entry.is_some_and(|entry| ["!", "!!"].contains(&entry.password.reveal()));
+        match (is_as_useradd_left_it, lacks_home) {
+            (false, _) => Ok(None),
+            (true, false) => Ok(desired.initial_password.clone().map(UserDifference::Password)),
+            (true, true) => Err(Fault::new(format!(
+                "the account exists, but its home directory {} was not created. Fix the cause, and run \
+                 `mkhomedir_helper {}`, or set `create_home: false`",
+                user.home.display(),
+                self.name
+            ))),
+        }
     }
 
     /// The missing user, and its own group if useradd would create that in place of one from a directory.

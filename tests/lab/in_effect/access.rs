@@ -260,3 +260,16 @@ fn an_initial_password_that_could_not_be_set_is_set_by_the_next_apply() {
     host.expect_apply(&user, 0, &[]);
     assert_eq!(host.sh("getent shadow bert | cut -d: -f2").trim(), hash);
 }
+
+#[test]
+fn a_user_whose_home_could_not_be_created_fails_until_it_exists() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    let host = boot(&[]);
+    let user = "user: [{name: bert, homedir: /srv/homes/bert}]";
+    host.sh("touch /srv/homes");
+    host.expect_apply(user, 1, &["useradd"]);
+    host.sh("rm /srv/homes");
+    host.expect_apply(user, 1, &["/srv/homes/bert was not created", "`mkhomedir_helper bert`"]);
+    host.sh("mkhomedir_helper bert");
+    host.expect_apply(user, 0, &[]);
+}

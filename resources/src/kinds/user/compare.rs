@@ -317,12 +317,7 @@ pub(super) fn create_command(name: &str, desired: &Desired, group_exists: bool, 
     if desired.system {
         command = command.arg("-r");
     }
-    // A home directory that other users share exists already, and one that does not exist on purpose must not appear.
-    let default = match &desired.home {
-        Some(home) => Some(is_own_home(home)),
-        None => desired.authorized_keys.as_ref().map(|_| true),
-    };
-    command = match desired.create_home.or(default) {
+    command = match creates_home(desired) {
         Some(true) => command.arg("-m"),
         Some(false) => command.arg("-M"),
         None => command,
@@ -340,6 +335,16 @@ pub(super) fn create_command(name: &str, desired: &Desired, group_exists: bool, 
         command = command.arg("-e").arg(expires.argument());
     }
     command.arg("--").arg(name)
+}
+
+/// Whether a new user gets a home directory. `None` leaves that to `/etc/login.defs`.
+pub(super) fn creates_home(desired: &Desired) -> Option<bool> {
+    // A home directory that other users share exists already, and one that does not exist on purpose must not appear.
+    let default = match &desired.home {
+        Some(home) => Some(is_own_home(home)),
+        None => desired.authorized_keys.as_ref().map(|_| true),
+    };
+    desired.create_home.or(default)
 }
 
 /// Whether a home directory belongs to one user. System users often have `/`, `/bin` or `/nonexistent`.

@@ -12,6 +12,8 @@ mod removal;
 mod site;
 mod steps;
 
+use std::collections::BTreeSet;
+
 use mgmt_base::control::members::MemberList;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
@@ -76,7 +78,7 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     show_steps(&candidates, console)?;
     let lockouts = match mesh.as_ref().zip(in_mesh.as_ref()) {
         Some((mesh, in_mesh)) => first_plan::show(&mut candidates, known, mesh, in_mesh, console)?,
-        None => Vec::new(),
+        None => BTreeSet::new(),
     };
     setbacks.show(console)?;
     if args.plan || candidates.is_empty() {

@@ -1,9 +1,9 @@
-//! What the present version of a site would change on hosts that do not obey it yet. Their workers make the plans.
+//! What the deployed versions of a site would change on hosts that do not obey it yet. Their workers make the plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_agent::deploy::messages::HostPlan;
-use mgmt_agent::deploy::signed::manifest::{CheckTime, DeployPolicy};
+use mgmt_agent::deploy::signed::manifest::{CheckTime, DeployManifest, DeployPolicy};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
@@ -27,20 +27,36 @@ const ROUNDS_MAX: usize = 3;
 
 /// A missing plan is named, and refuses no host: a restored mesh has no files until its hosts are back for a deploy.
 ///
-/// Returns the hosts on which the version would certainly lock the operator out.
+/// Returns the hosts on which a version would certainly lock the operator out.
 pub(super) fn show(
     candidates: &mut [Candidate],
     mut known: KnownHosts,
     mesh: &EnrolledMesh,
     site: &SiteInMesh,
     console: &dyn Console,
-) -> Result<Vec<String>, Failure> {
+) -> Result<BTreeSet<String>, Failure> {
     known.hosts.extend(site.known_hosts().hosts);
     known.hosts.extend(candidates.iter().map(|it| (it.name().to_owned(), it.steps.labels.clone())));
+    let mut lockouts = BTreeSet::new();
+    if candidates.iter().any(|candidate| candidate.steps.is_new()) {
+        for version in site.versions()? {
+            lockouts.extend(show_version(&version, candidates, &known, mesh, site, console)?);
+        }
+    }
+    Ok(lockouts)
+}
+
+fn show_version(
+    version: &DeployManifest,
+    candidates: &mut [Candidate],
+    known: &KnownHosts,
+    mesh: &EnrolledMesh,
+    site: &SiteInMesh,
+    console: &dyn Console,
+) -> Result<Vec<String>, Failure> {
     let new: Vec<_> = candidates.iter_mut().filter(|candidate| candidate.steps.is_new()).collect();
-    let Some(version) = site.version().filter(|_| !new.is_empty()) else { return Ok(Vec::new()) };
     let (number, names) = (version.number, some_of(new.iter().map(|candidate| candidate.name())));
-    let files = match site.files(&version) {
+    let files = match site.files(version) {
         Ok(files) => files,
         Err(failure) => {
             console
@@ -67,7 +83,7 @@ pub(super) fn show(
     console.plan(&host_rows(&plans, Extent::Usual))?;
     console.lines(remarks)?;
     let lockouts = plans.iter().filter(|(_, plan)| plan.lockout.is_some()).map(|(name, _)| name.clone()).collect();
-    patterns::check_site(&known, plans.into_values().map(|plan| plan.patterns)).map_err(|failure| {
+    patterns::check_site(known, plans.into_values().map(|plan| plan.patterns)).map_err(|failure| {
         Failure::new(
             failure.exit,
             format!("no host was enrolled: fix the errors in version {number} and deploy again first\n{failure}"),

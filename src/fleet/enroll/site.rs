@@ -1,6 +1,6 @@
 //! The site that `mgmt enroll` lets its hosts obey: a known one, that of another operator, or a new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use mgmt_agent::content_hash::ContentHash;
@@ -161,9 +161,15 @@ impl SiteInMesh {
         Ok(given.iter().chain(&self.0.own_keys()).any(is_listed))
     }
 
-    /// The version that new hosts take.
-    pub(super) fn version(&self) -> Option<Signed<DeployManifest>> {
-        self.0.done()
+    /// The versions that new hosts take: the one that is done, and that of a running deploy.
+    pub(super) fn versions(&self) -> Result<Vec<Signed<DeployManifest>>, Failure> {
+        let running = self.running_number().map(|number| self.0.version(number)).transpose()?;
+        Ok(self.0.done().into_iter().chain(running.map(|(manifest, _)| manifest)).collect())
+    }
+
+    fn running_number(&self) -> Option<u64> {
+        let rollout = &self.0.snapshot.rollout;
+        rollout.state.is_under_way().then_some(rollout.number)
     }
 
     pub(super) fn files(&self, version: &DeployManifest) -> Result<VersionFiles, Failure> {
@@ -173,10 +179,13 @@ impl SiteInMesh {
 
     /// Fails if new hosts would take another version than the one that was planned.
     pub(super) fn check_same_version(&mut self) -> Result<(), Failure> {
-        let planned = self.0.snapshot.rollout.done;
+        let numbers =
+            |site: &Self| BTreeSet::from_iter(site.0.snapshot.rollout.done.into_iter().chain(site.running_number()));
+        let planned = numbers(self);
         self.refresh()?;
-        let message = "nothing was changed: a deploy finished after the plan was made. Run the command again";
-        if self.0.snapshot.rollout.done == planned { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
+        let message =
+            "nothing was changed: another version was deployed after the plan was made. Run the command again";
+        if numbers(self).is_subset(&planned) { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
     }
 
     /// By host. A restored mesh has them also for hosts that are no members, which an agent of 0.1.0 does not tell.

@@ -194,10 +194,21 @@ fn enrolling_at_a_terminal_asks_before_a_certain_lockout() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let hosts = SshHosts::boot(&["a", "b"], &[]);
     let path = "/etc/ssh/sshd_config.d/00-root.conf";
-    hosts.write_site(&format!("resources: {{file: [{{path: {path}, content: PermitRootLogin no, hosts: [b]}}]}}"));
-    hosts.expect("mgmt enroll a && mgmt deploy /srv/site --soak 0.1s --yes", 0, &[]);
-
-    hosts.answer("mgmt enroll b", &[("type the host name", "y")], &["type the host name (b)", "code 1"]);
+    let deploy = |motd: &str, options: &str| {
+        let files =
+            format!("{{path: {path}, content: PermitRootLogin no, hosts: [b]}}, {{path: /etc/motd, content: {motd}}}");
+        hosts.write_site(&format!("resources: {{file: [{files}]}}"));
+        hosts.expect(&format!("mgmt deploy /srv/site --yes {options}"), 0, &[]);
+    };
+    hosts.expect("mgmt enroll a", 0, &[]);
+    let declines = || {
+        hosts.answer("mgmt enroll b", &[("type the host name", "y")], &["type the host name (b)", "code 1"]);
+    };
+    deploy("running", "--soak 20m --no-wait");
+    declines();
+    hosts.expect("mgmt deploy abort", 0, &[]);
+    deploy("done", "--soak 0.1s");
+    declines();
     assert_eq!(hosts["b"].read("/usr/local/bin/mgmt"), None);
     hosts.answer("mgmt enroll b", &[("type the host name", "b")], &["code 0"]);
     hosts["b"].wait_for(&format!("cat {path}"), "PermitRootLogin no");

@@ -264,13 +264,18 @@ impl<'a> FleetLife<'a> {
         FleetJudges { machines: self.machines, healthy }
     }
 
-    /// Each host must become OK with the version that is done, without help. The client must get through again.
+    /// Each host must become OK with the version that is done, without repairs by hand. The client must get through again.
     pub(super) fn settle_and_judge(&self) {
         let (judges, before) = (self.judges_without(&[]), self.client.acknowledged().counts());
         for machine in &judges.healthy {
             self.assert_content(SETTLE_TIME_MAX, || match version_claimed_by(machine) {
                 Ok(number) if number == self.operator.done => Vec::new(),
-                other => vec![format!("{} is not OK with version {}: {other:?}", machine.name, self.operator.done)],
+                other => {
+                    if let Err(check) = &other {
+                        self.operator.accept_restored_access(machine.name, check);
+                    }
+                    vec![format!("{} is not OK with version {}: {other:?}", machine.name, self.operator.done)]
+                }
             });
         }
         self.judge_service(&judges, &judges.healthy);

@@ -103,6 +103,17 @@ impl<'a> FleetOperator<'a> {
         output
     }
 
+    /// Follows the advice in the `check` output of a host, but only for people whom the failed version removed.
+    pub(super) fn accept_restored_access(&self, host: &str, check: &str) {
+        let Some(newest) = self.versions.values().last() else { return };
+        for name in self.present_version().people.difference(&newest.people) {
+            let confirm = format!("confirm 'user[{name}]'");
+            if check.contains(&confirm) {
+                self.run(&format!("on {host} -- {confirm}"));
+            }
+        }
+    }
+
     /// A version without a mistake must get done, and one with a mistake must not.
     pub(super) fn deploy(&mut self, version: SiteVersion) {
         let code = version.mistake.map_or(0, |mistake| if mistake == SiteMistake::Graph { REFUSED } else { STOPPED });

@@ -24,5 +24,5 @@ cases:
   options: ''
   declare: {value: one}
   expect: failure
-  plan_says: '`mgmt apply` would fail'
+  plan_says: Only a running agent can apply
   run_says: keys are stored in the mesh

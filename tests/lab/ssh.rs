@@ -8,6 +8,7 @@ mod lockouts;
 mod plans;
 mod rollback_property;
 mod rollbacks;
+mod skipped_hosts;
 mod two_sites;
 
 use std::ops::Index;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{LoginState, Unverified};
+use mgmt_agent::deploy::records::{LoginState, RolloutState, Unverified};
 use mgmt_base::plural::some_of;
 use serde::Serialize;
 
@@ -31,6 +31,34 @@ pub(super) fn excused_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Unve
         format!(
             "! verification failed on {}, but a version that only revokes access stays: {failures}",
             some_of(hosts.keys())
+        )
+    })
+}
+
+/// Warns that the access which the version revoked elsewhere may still be open on the hosts that it has not reached.
+/// Offline and waiting hosts have no plan, so the reports of the updated hosts stand in for theirs.
+pub(super) fn pending_revocation_line(snapshot: &SiteSnapshot) -> Option<String> {
+    let rollout = &snapshot.rollout;
+    if rollout.state == RolloutState::InProgress && !rollout.awaits_operator() {
+        return None;
+    }
+    let mut revoked = BTreeSet::new();
+    let mut outdated = Vec::new();
+    for (name, host) in &snapshot.hosts {
+        match host.report.runs {
+            Some((number, _)) if number == rollout.number => {
+                revoked.extend(host.report.offer_of(number).into_iter().flat_map(|offer| &offer.notes.revokes));
+            }
+            Some(_) => outdated.push(name),
+            None => {}
+        }
+    }
+    (!revoked.is_empty() && !outdated.is_empty()).then(|| {
+        format!(
+            "! access that version {} revokes may still be open on {}, until the version is applied there: {}",
+            rollout.number,
+            some_of(outdated),
+            some_of(revoked)
         )
     })
 }

@@ -86,3 +86,20 @@ fn a_rollback_is_awaited_briefly_although_the_host_still_counts_as_off() {
     assert!(!is_awaited(RollingBack, RETURN_DELAY_MAX));
     assert!(!is_awaited(Applying, Duration::ZERO));
 }
+
+#[test]
+fn a_revocation_that_skips_a_host_is_a_warning() {
+    let warnings = |state, stages: &[HostStage]| {
+        let mut site = site(state, stages, "paused");
+        let offer = site.hosts.get_mut("a").and_then(|host| host.report.offer.as_mut()).expect("an offer");
+        offer.notes.revokes = vec!["cleo (login)".to_owned()];
+        revocation_warnings(&site)
+    };
+    let expected = "! access that version 3 revokes may still be open on b, until the version is applied there: \
+        cleo (login)";
+    assert_eq!(warnings(RolloutState::Done, &[Verified, HostStage::Waiting]), [expected]);
+    assert_eq!(warnings(RolloutState::Stopped, &[Verified, RolledBack]), [expected]);
+    assert!(warnings(RolloutState::Done, &[Verified, Verified]).is_empty());
+    assert!(warnings(RolloutState::InProgress, &[Verified, Planned]).is_empty());
+    assert!(revocation_warnings(&site(RolloutState::Done, &[Verified, HostStage::Waiting], "paused")).is_empty());
+}

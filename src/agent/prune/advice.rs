@@ -27,7 +27,9 @@ use crate::kinds::subject_of;
 /// Advises on the remnants of one list.
 pub(super) struct Advisor<'h> {
     pub(super) host: &'h Arc<HostServices>,
-    /// The backups of each real path, oldest first. Most lists need none of them.
+    /// For the path of each remnant, the stamps that its file had before mgmt managed it.
+    originals: HashMap<&'h Path, Vec<FileStamp>>,
+    /// The backups of those originals by real path, oldest first. Most lists need none of them.
     versions: OnceCell<HashMap<PathBuf, Vec<KeptVersion>>>,
 }
 
@@ -65,8 +67,12 @@ fn may_recommend_removal(remnant: &Remnant, grants_access: bool) -> bool {
 }
 
 impl<'h> Advisor<'h> {
-    pub(super) const fn new(host: &'h Arc<HostServices>) -> Self {
-        Self { host, versions: OnceCell::new() }
+    pub(super) fn new(host: &'h Arc<HostServices>, remnants: impl Iterator<Item = &'h Remnant>) -> Self {
+        let mut originals = HashMap::<_, Vec<_>>::new();
+        for (path, stamp) in remnants.filter_map(|it| it.entry.object.path().zip(it.entry.original)) {
+            originals.entry(path).or_default().push(stamp);
+        }
+        Self { host, originals, versions: OnceCell::new() }
     }
 
     /// The advice for a remnant that `mgmt prune` removes only by its exact name.
@@ -109,18 +115,25 @@ impl<'h> Advisor<'h> {
         {
             return None;
         }
-        let versions = self.versions.get_or_init(|| versions_by_path(store)).get(path)?;
+        let versions = self.versions.get_or_init(|| backups_by_path(store, &self.originals)).get(path)?;
         let version = versions.iter().rfind(|it| FileStamp::of(&it.stored) == Some(original))?;
         (store.retains(version, Clock::wall()) && !are_equal_links(path, &version.stored)).then_some(version)
     }
 }
 
-fn versions_by_path(store: &UndoStore) -> HashMap<PathBuf, Vec<KeptVersion>> {
-    let versions = store.versions().unwrap_or_else(|error| {
+fn backups_by_path(
+    store: &UndoStore,
+    originals: &HashMap<&Path, Vec<FileStamp>>,
+) -> HashMap<PathBuf, Vec<KeptVersion>> {
+    let mut real_paths = RealPaths::default();
+    let is_original = |version: &KeptVersion| {
+        let stamps = originals.get(&*real_paths.of_entry(&version.path));
+        stamps.is_some_and(|stamps| FileStamp::of(&version.stored).is_some_and(|stamp| stamps.contains(&stamp)))
+    };
+    let versions = store.versions_where(is_original).unwrap_or_else(|error| {
         tracing::debug!("cannot look for the originals of remnants: {error}");
         Vec::new()
     });
-    let mut real_paths = RealPaths::default();
     let mut by_path = HashMap::<_, Vec<_>>::new();
     for version in versions {
         by_path.entry(real_paths.of_entry(&version.path)).or_default().push(version);

@@ -428,8 +428,8 @@ pub struct RemnantList {
 }
 
 impl RemnantList {
-    pub(super) fn new<'r>(remnants: impl Iterator<Item = &'r Remnant>, host: &Arc<HostServices>) -> Self {
-        let advisor = Advisor::new(host);
+    pub(super) fn new<'r>(remnants: impl Iterator<Item = &'r Remnant> + Clone, host: &'r Arc<HostServices>) -> Self {
+        let advisor = Advisor::new(host, remnants.clone());
         Self::of_records(remnants.filter_map(|remnant| RemnantRecord::new(remnant, &advisor)).collect())
     }
 

@@ -177,7 +177,7 @@ impl PruneRequest {
         let work = |ledger: &mut Ledger| {
             // An earlier release has stored no ordinals.
             ledger.number_parts();
-            let (graphs, advisor) = (meant_graphs(ledger), Advisor::new(host));
+            let graphs = meant_graphs(ledger);
             let mut remnants = self.preview(ledger.clone(), &graphs, &LocalView::new(host, &no_graph, &[]));
             remnants.retain_mut(|remnant| apply_answer(remnant, &answers));
             if self.step == PruneStep::Keep {
@@ -185,6 +185,7 @@ impl PruneRequest {
                 self.keep_needs(ledger, &graphs, &remnants, &LocalView::new(host, &no_graph, &[]));
             }
             remnants.iter().for_each(|remnant| self.note(ledger, remnant));
+            let advisor = Advisor::new(host, remnants.iter());
             let record = |it: &Remnant| {
                 let needs_exact_name = self.needs_exact_name(it, host);
                 Some(RemnantRecord { needs_exact_name, ..RemnantRecord::new(it, &advisor)? })

@@ -136,11 +136,22 @@ impl UndoStore {
     /// # Errors
     /// The store cannot be read.
     pub fn versions(&self) -> io::Result<Vec<KeptVersion>> {
+        self.versions_where(|_| true)
+    }
+
+    /// The versions that `is_wanted` accepts, the oldest first. A full store takes megabytes to list, so the others
+    /// are dropped as they are read.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn versions_where(&self, mut is_wanted: impl FnMut(&KeptVersion) -> bool) -> io::Result<Vec<KeptVersion>> {
         let mut versions = Vec::new();
         for folder in paths_in(&self.directory)?.into_iter().filter(|folder| folder.is_dir()) {
             // Versions without a known directory match no path, and are pruned like others.
             let origin = if_present(folder.join(PATH_LINK).read_link())?.unwrap_or_else(|| folder.clone());
-            versions.extend(paths_in(&folder)?.into_iter().filter_map(|stored| parse_version(&origin, stored)));
+            for entry in if_present(folder.read_dir())?.into_iter().flatten() {
+                versions.extend(parse_version(&origin, entry?.path()).filter(&mut is_wanted));
+            }
         }
         versions.sort_unstable();
         Ok(versions)

@@ -175,11 +175,10 @@ impl TerminalNotices {
         let Some(path) = &change.path else { return false };
         let stores =
             [UndoStore::in_directory(&self.state_directory), UndoStore::for_secret_edits(&self.state_directory)];
-        let (versions, real) = (stores.map(|store| store.versions()), &mut RealPaths::default());
-        let mut recent =
-            versions.iter().flatten().flatten().filter(|version| version.replaced_at >= change.repair_start);
+        let versions = stores.map(|store| store.versions_where(|version| version.replaced_at >= change.repair_start));
+        let real = &mut RealPaths::default();
         let has_contents = |version: &KeptVersion| version.stored.symlink_metadata().is_ok_and(|copy| copy.len() > 0);
-        recent.any(|version| is_within(&version.path, path, real) && has_contents(version))
+        versions.iter().flatten().flatten().any(|version| is_within(&version.path, path, real) && has_contents(version))
     }
 }
 

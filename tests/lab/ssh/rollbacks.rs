@@ -185,6 +185,8 @@ fn an_apply_over_ssh_takes_earlier_and_later_applies_into_account() {
     a.wait_for("ls /run/checking", "/run/checking\n");
     // ssh may already have ended with its parent.
     hosts.expect("kill -KILL $(cat apply.pid) && { pkill -x ssh || true; }", 0, &[]);
+    // The session's worker would roll back the killed apply itself.
+    a.wait_for("pgrep -f 'ssh-worker$' || echo ended", "ended");
     a.sh("systemctl kill -s KILL mgmt-apply");
     a.write("/srv/local.yaml", "resources: {file: [{path: /etc/motd, content: local}]}");
     a.wait_for("/var/lib/mgmt/.ssh/mgmt apply /srv/local.yaml 2>&1", "will no longer be rolled back");

@@ -76,6 +76,8 @@ fn a_host_warns_of_the_access_that_a_rollback_restored() {
     assert!(rollback.contains("warning: this rollback restores revoked access: bela ("), "{rollback}");
     assert!(!rollback.contains("cannot be undone"), "{rollback}");
     check().shows(1, &["a rollback restored revoked access: bela ("]);
+    host.sh("HOME=/srv/anna mgmt on '*' -- confirm 'user[bela]' --yes");
+    check().expect_code(0);
 }
 
 /// A site that manages these users, and whose application is down.

@@ -109,7 +109,7 @@ impl<'a> FleetOperator<'a> {
         for name in self.present_version().people.difference(&newest.people) {
             let confirm = format!("confirm 'user[{name}]'");
             if check.contains(&confirm) {
-                self.run(&format!("on {host} -- {confirm}"));
+                self.run(&format!("on {host} -- {confirm} --yes"));
             }
         }
     }

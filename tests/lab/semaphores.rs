@@ -129,8 +129,8 @@ fn a_host_that_missed_its_lease_stops_its_command() {
     let ends = turns.count("b", "end");
     let b = turns.field.peers.get("b");
     b.signal(Signal::CONT);
-    // The keeper has stopped the command meanwhile. The agent may see that before it cancels the action itself.
-    let endings = ["mgmt stopped the running action: cancelled", "failed: exit status 77"];
+    // The keeper has stopped the command meanwhile. The agent may see that before or while it cancels the action.
+    let endings = ["mgmt stopped the running action: cancelled", "exit status 77"];
     for messages in [&["lost cluster/turn to another host"][..], &endings] {
         assert!(
             wait_within(WAIT_MAX, || messages.iter().any(|message| b.log().contains(message))).is_some(),

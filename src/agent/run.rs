@@ -269,6 +269,8 @@ struct Agent {
     /// False in a service whose graph has been empty or invalid since its start.
     has_graph: bool,
     part: Option<PartSummary>,
+    /// The whole graph of a partial run. Its resources protect their packages from removal for as long as they exist.
+    _whole_graph: Option<Graph>,
     operator: OperatorInputs,
     upkeep: tokio::task::JoinSet<()>,
     mesh: Option<Mesh>,
@@ -343,6 +345,7 @@ impl Agent {
             settles_at: None,
             has_graph: false,
             part: None,
+            _whole_graph: None,
             operator: OperatorInputs::default(),
             upkeep: control.records.start_upkeep(settings.hostname.clone()),
             settings,
@@ -373,7 +376,7 @@ impl Agent {
 
     /// Gives the engine a new graph.
     fn apply_graph(&mut self, loaded: LoadedGraph) {
-        let LoadedGraph { cause, graph, exchange, exports_version, declares_name, problems, .. } = loaded;
+        let LoadedGraph { cause, mut graph, exchange, exports_version, declares_name, problems, .. } = loaded;
         self.site_watch.guard_sources((&graph, &loaded.relations), &self.site, &self.settings);
         let source = self.control.applies.source_of(|| self.site.paths());
         let places = loaded.places.into_iter().map(|place| at_source(place, source.as_ref()));
@@ -392,7 +395,7 @@ impl Agent {
         let inheritance = self.fixed_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
         // The resources of both graphs are held during the switch.
         self.host.safety.inherited.add(inheritance.clone());
-        let graph = part.unwrap_or(graph);
+        self._whole_graph = part.map(|part| std::mem::replace(&mut graph, part));
         let changes_host = cause == GraphCause::FileRead && !graph.vertices().is_empty() && !self.host.noop;
         if changes_host && self.control.applies.store.route != ApplyRoute::Ssh {
             keep_interrupted_apply(&self.settings.host_directory).unwrap_or_else(|failure| tracing::warn!("{failure}"));

@@ -61,6 +61,12 @@ fn a_failed_repair_is_finished_and_notifies_unless_it_has_touched_nothing() {
 }
 
 #[test]
+fn no_run_removes_an_unselected_package_or_the_last_provider_of_a_declared_one() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, STORY_NEEDS);
+    run_stories(SystemdHost::boot, &["removals"]);
+}
+
+#[test]
 fn later_packages_are_downloaded_while_the_first_installs() {
     needs!(MEDIUM, SYSTEMD_NEEDS, STORY_NEEDS);
     run_stories(SystemdHost::boot, &["downloads"]);

@@ -20,6 +20,14 @@ mkdir -p /srv/site
 
 # graph KIND...: each argument is one kind with its list.
 graph() { { echo resources: && printf '  %s\n' "$@"; } >/srv/site/graph.yaml; }
+# package NAME [CONTROL_FIELDS [POSTINST]]: builds a package into the directory $WWW/flat.
+package() {
+  local tree=/tmp/trees/$1
+  mkdir -p "$tree/DEBIAN" "$WWW/flat"
+  printf '%b\n' "Package: $1" 'Version: 1' 'Architecture: all' 'Maintainer: lab' "${2:-Depends: dpkg}" 'Description: x' >"$tree/DEBIAN/control"
+  printf '#!/bin/sh\n%s\n' "${3:-}" | install /dev/stdin "$tree/DEBIAN/postinst"
+  dpkg-deb --build "$tree" "$WWW/flat/$1_1_all.deb" >/dev/null
+}
 example() {
   sed "s|https://packages.example.com|$SERVER|; s|fingerprint: .*|fingerprint: '$MAKER'|" /srv/example/graph.yaml >/srv/site/graph.yaml
 }

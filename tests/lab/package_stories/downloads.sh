@@ -1,19 +1,11 @@
 # shellcheck shell=bash
 # The packages of later modules are downloaded while the first one installs, unless their resources must not act.
-mkdir -p "$WWW/flat" /srv/site/modules
-# package NAME [DEPENDENCY [POSTINST]]
-package() {
-  local tree=/tmp/trees/$1
-  mkdir -p "$tree/DEBIAN"
-  printf '%s\n' "Package: $1" 'Version: 1' 'Architecture: all' 'Maintainer: lab' "Depends: ${2:-dpkg}" 'Description: x' >"$tree/DEBIAN/control"
-  printf '#!/bin/sh\n%s\n' "${3:-}" | install /dev/stdin "$tree/DEBIAN/postinst"
-  dpkg-deb --build "$tree" "$WWW/flat/$1_1_all.deb" >/dev/null
-}
+mkdir -p /srv/site/modules
 # shellcheck disable=SC2016 # The package's script expands it.
-package first shared 'for _ in $(seq 600); do grep -q last /run/requests && break; sleep 0.1; done
+package first 'Depends: shared' 'for _ in $(seq 600); do grep -q last /run/requests && break; sleep 0.1; done
 sleep 3; cp /run/requests /run/early; cp /srv/flaky_1_all.deb /srv/maker/www/flat'
-package second 'shared, helper'
-package last helper
+package second 'Depends: shared, helper'
+package last 'Depends: helper'
 for name in shared helper flaky dry paused closed scripted configured; do package $name; done
 (cd "$WWW/flat" && dpkg-scanpackages . >Packages 2>/dev/null)
 mv "$WWW/flat/flaky_1_all.deb" /srv

@@ -49,6 +49,8 @@ pub(super) fn common_recommends(members: &[PackageChange]) -> Option<bool> {
 pub(super) struct TransactionPreview {
     /// All packages that it removes, its members included.
     pub(super) removed: Vec<String>,
+    /// All packages that it installs or upgrades, its members included.
+    pub(super) installed: Vec<String>,
 }
 
 /// What an installation does about installed packages that conflict with it.

@@ -254,7 +254,7 @@ impl DnfBackend {
         }
         removed.sort();
         removed.dedup();
-        Ok(TransactionPreview { removed })
+        Ok(TransactionPreview { removed, installed: Vec::new() })
     }
 
     async fn preview_installation(
@@ -263,11 +263,14 @@ impl DnfBackend {
         conflicts: Conflicts,
     ) -> Result<TransactionPreview, TransactionError> {
         let mut removed = BTreeSet::new();
+        let mut installed = Vec::new();
         for (subcommand, members) in self.subcommands(PackageAction::Install, members).await? {
             let specs: BTreeMap<_, _> = members.iter().map(|member| (spec(member), member.name.as_str())).collect();
-            removed.extend(simulate(arguments(subcommand, &members, conflicts), &specs).await?.removed);
+            let preview = simulate(arguments(subcommand, &members, conflicts), &specs).await?;
+            removed.extend(preview.removed);
+            installed.extend(preview.upgraded);
         }
-        Ok(TransactionPreview { removed: removed.into_iter().collect() })
+        Ok(TransactionPreview { removed: removed.into_iter().collect(), installed })
     }
 
     /// The runs of dnf for one transaction. Installed packages need `upgrade` to get newer, the others `install`.

@@ -221,27 +221,38 @@ impl<'t> PackageTransaction<'t> {
         }
     }
 
-    /// Asks the tool what the transaction would do. A wanted name counts as removed together with its sole provider,
-    /// which its resource would install again.
+    /// Asks the tool what the transaction would do. A wanted virtual package counts as removed together with its last
+    /// provider.
     async fn preview(&self, group: &[PackageChange]) -> Result<TransactionPreview, TransactionError> {
         let mut preview = self.backend.preview(self.action, group).await?;
         let mut removed: BTreeSet<_> = preview.removed.iter().cloned().collect();
         if self.action == PackageAction::Remove {
             removed.extend(group.iter().map(|member| member.name.clone()));
         }
-        if removed.is_empty() || !self.backend.installs_sole_providers() {
+        if removed.is_empty() {
             return Ok(preview);
         }
-        let wanted = self.wanted.installed_names();
-        let states = self.backend.current_states(&Vec::from_iter(wanted.iter().map(String::as_str))).await;
-        for (name, state) in states.map_err(|fault| TransactionError::general(fault.to_string()))? {
-            if let Some(provider) = state.provided_by.filter(|provider| removed.contains(provider))
-                && self.backend.providers(&[&name]).await.get(&name).is_some_and(|all| *all == [provider])
-            {
+        for (name, state) in self.states_of(&self.wanted.installed_names()).await? {
+            if state.provided_by.is_none_or(|provider| !removed.contains(&provider)) {
+                continue;
+            }
+            let Some(providers) = self.backend.providers(&[&name]).await.remove(&name) else { continue };
+            let remains = |(provider, state): (&String, &CurrentPackageState)| {
+                !removed.contains(provider)
+                    && (state.version.is_some()
+                        || preview.installed.contains(provider)
+                        || self.wanted.wants_installed(provider))
+            };
+            if !providers.is_empty() && !self.states_of(&providers).await?.iter().any(remains) {
                 preview.removed.push(name);
             }
         }
         Ok(preview)
+    }
+
+    async fn states_of(&self, names: &[String]) -> Result<StatesByPackage, TransactionError> {
+        let names: Vec<_> = names.iter().map(String::as_str).collect();
+        self.backend.current_states(&names).await.map_err(|fault| TransactionError::general(fault.to_string()))
     }
 
     /// Asks the tool what the transaction would do, and judges it.

@@ -84,8 +84,11 @@ pub(super) fn parse_providers(text: &str) -> Vec<String> {
 
 /// Parses the output of `apt-get --simulate`, with lines such as `Remv NAME [VERSION]`.
 pub(super) fn parse_simulation(text: &str) -> TransactionPreview {
-    let removed = text.lines().filter_map(|line| line.strip_prefix("Remv ").or_else(|| line.strip_prefix("Purg ")));
-    TransactionPreview { removed: removed.filter_map(|rest| rest.split(' ').next()).map(str::to_owned).collect() }
+    let names = |operations: &[&str]| {
+        let rests = text.lines().filter_map(|line| operations.iter().find_map(|start| line.strip_prefix(start)));
+        rests.filter_map(|rest| rest.split(' ').next()).map(str::to_owned).collect()
+    };
+    TransactionPreview { removed: names(&["Remv ", "Purg "]), installed: names(&["Inst "]) }
 }
 
 /// A file that apt would download.
@@ -391,6 +394,7 @@ E: Sub-process /usr/bin/dpkg returned an error code (1)
         let text = "NOTE: This is only a simulation!\nThe following packages will be REMOVED:\n  a\nRemv a [1.0]\n\
                     Remv b:i386 [2.0] [c:amd64 ]\nInst d (1.0 lab [all])\nConf d (1.0 lab [all])\n";
         assert_eq!(parse_simulation(text).removed, ["a", "b:i386"]);
+        assert_eq!(parse_simulation(text).installed, ["d"]);
         let text = "Package: awk\nReverse Depends: \n  base,awk\nProvides: \nReverse Provides: \nmawk 1.3-1 (= )\n\
                     gawk 1:5.2 (= )\ngawk 1:5.1 (= )\n";
         assert_eq!(parse_providers(text), ["gawk", "mawk"]);

@@ -63,7 +63,8 @@ impl Scripted {
     pub(crate) fn preview(&self, _: PackageAction, members: &[PackageChange]) -> TransactionPreview {
         let script = self.0.lock().unwrap();
         let removed = members.iter().filter_map(|member| script.removes.get(&member.name)).flatten();
-        TransactionPreview { removed: removed.filter(|name| script.installed.contains_key(*name)).cloned().collect() }
+        let removed = removed.filter(|name| script.installed.contains_key(*name)).cloned().collect();
+        TransactionPreview { removed, ..TransactionPreview::default() }
     }
 
     pub(crate) fn run_transaction(

@@ -1,0 +1,40 @@
+# shellcheck shell=bash
+# A declared package stays, also if the run leaves its resource out, or if it is virtual.
+package old
+package app 'Depends: old'
+package foe 'Conflicts: old'
+package first 'Provides: mailer'
+package spare 'Provides: mailer'
+package second 'Provides: mailer\nConflicts: first'
+package suite 'Depends: second'
+package rival 'Conflicts: first'
+(cd "$WWW/flat" && dpkg-scanpackages . >Packages 2>/dev/null)
+echo "deb [trusted=yes] $SERVER/flat ./" >/etc/apt/sources.list
+apt-get update -qq
+apt-get install -qqy app first >/dev/null
+
+# part_fails OPTION SELECTOR MESSAGE
+part_fails() { mgmt apply /srv/site "$1" "$2" &>/tmp/out && false; shows "$3"; }
+graph 'pkg: [{name: foe}, {name: old}]'
+part_fails --only 'pkg[foe]' 'installing foe would remove old'
+part_fails --except 'pkg[old]' 'installing foe would remove old'
+graph 'pkg: [{name: old, state: uninstalled}, {name: app}]'
+part_fails --only 'pkg[old]' 'removing old would also remove app'
+is "$(version old app foe)" '1 1'
+
+graph 'pkg: [{name: mailer}, {name: rival}]'
+mgmt plan /srv/site &>/tmp/out || true
+shows 'would fail: rival and mailer conflict'
+fails 'installing rival would remove mailer'
+graph 'pkg: [{name: mailer}, {name: first, state: uninstalled}]'
+fails 'removing first would also remove mailer'
+is "$(version first rival)" 1
+
+# Another provider may be new as a dependency, or already installed.
+graph 'pkg: [{name: mailer}, {name: suite}]'
+apply 'this removed first'
+apt-get purge -qqy suite >/dev/null
+apt-get install -qqy spare >/dev/null
+graph 'pkg: [{name: mailer}, {name: second, state: uninstalled}]'
+apply
+is "$(version second spare)" 1

@@ -301,7 +301,7 @@ fn check_dnf_substitutes(host: &SystemdHost) {
     assert_eq!(installed(), "base curl-minimal\n");
 
     expect("{vim}", 0, &[]);
-    expect("{vim}, {vim-enhanced, state: uninstalled}", 1, &["would also remove vim"]);
+    expect("{vim}, {vim-enhanced, state: uninstalled}", 1, &["would remove the last provider of vim"]);
     expect("{curl-minimal, state: uninstalled}, {curl}", 0, &[]);
     assert_eq!(installed(), "base curl vim-enhanced\n");
 }

@@ -135,7 +135,7 @@ graph declares as installed, the change fails, reports both packages and removes
 A virtual package such as `awk` counts as installed if an installed package provides it. To install a virtual package,
 declare a package that provides it, such as `gawk`. With dnf, a name that has a single provider also works: `vim`
 installs `vim-enhanced`. To upgrade, pin or remove the provider, use its own name. A change fails if it would remove
-the last provider of a declared virtual package.
+the last provider of a declared virtual package, unless the graph declares another provider.
 
 dnf groups (`@Development Tools`) and module streams (`nodejs:20`) are not packages. Declare a group's packages, or run
 dnf in an `exec`.

@@ -24,10 +24,10 @@ is "$(version old app foe)" '1 1'
 
 graph 'pkg: [{name: mailer}, {name: rival}]'
 mgmt plan /srv/site &>/tmp/out || true
-shows 'would fail: rival and mailer conflict'
-fails 'installing rival would remove mailer'
+shows 'would fail: this would remove the last provider of mailer'
+fails 'pkg[rival]: failed: this would remove the last provider of mailer'
 graph 'pkg: [{name: mailer}, {name: first, state: uninstalled}]'
-fails 'removing first would also remove mailer'
+fails 'pkg[first]: failed: this would remove the last provider of mailer'
 is "$(version first rival)" 1
 
 # Another provider may be new as a dependency, or already installed.
@@ -38,3 +38,8 @@ apt-get install -qqy spare >/dev/null
 graph 'pkg: [{name: mailer}, {name: second, state: uninstalled}]'
 apply
 is "$(version second spare)" 1
+
+# A declared provider may be installed after the removal.
+graph "pkg: [{name: spare, state: uninstalled}, {name: first, after: ['pkg[spare]']}, {name: mailer, after: ['pkg[first]']}]"
+apply
+is "$(version first)/$(version spare)" 1/

@@ -51,6 +51,8 @@ pub(super) struct TransactionPreview {
     pub(super) removed: Vec<String>,
     /// All packages that it installs or upgrades, its members included.
     pub(super) installed: Vec<String>,
+    /// The wanted virtual packages that lose their last provider. The backends leave this empty.
+    pub(super) unprovided: Vec<String>,
 }
 
 /// What an installation does about installed packages that conflict with it.

@@ -254,7 +254,7 @@ impl DnfBackend {
         }
         removed.sort();
         removed.dedup();
-        Ok(TransactionPreview { removed, installed: Vec::new() })
+        Ok(TransactionPreview { removed, ..TransactionPreview::default() })
     }
 
     async fn preview_installation(
@@ -270,7 +270,7 @@ impl DnfBackend {
             removed.extend(preview.removed);
             installed.extend(preview.upgraded);
         }
-        Ok(TransactionPreview { removed: removed.into_iter().collect(), installed })
+        Ok(TransactionPreview { removed: removed.into_iter().collect(), installed, unprovided: Vec::new() })
     }
 
     /// The runs of dnf for one transaction. Installed packages need `upgrade` to get newer, the others `install`.

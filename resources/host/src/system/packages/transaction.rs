@@ -221,8 +221,8 @@ impl<'t> PackageTransaction<'t> {
         }
     }
 
-    /// Asks the tool what the transaction would do. A wanted virtual package counts as removed together with its last
-    /// provider.
+    /// Asks the tool what the transaction would do, and adds what that means for wanted virtual packages. A provider that
+    /// a resource wants counts as present, because its installation may have to follow the removal.
     async fn preview(&self, group: &[PackageChange]) -> Result<TransactionPreview, TransactionError> {
         let mut preview = self.backend.preview(self.action, group).await?;
         let mut removed: BTreeSet<_> = preview.removed.iter().cloned().collect();
@@ -244,7 +244,7 @@ impl<'t> PackageTransaction<'t> {
                         || self.wanted.wants_installed(provider))
             };
             if !providers.is_empty() && !self.states_of(&providers).await?.iter().any(remains) {
-                preview.removed.push(name);
+                preview.unprovided.push(name);
             }
         }
         Ok(preview)
@@ -458,7 +458,15 @@ fn judge(
     wanted: &WantedPackages,
 ) -> TransactionImpact {
     let removed = match preview {
-        Ok(preview) => preview.removed,
+        Ok(preview) if preview.unprovided.is_empty() => preview.removed,
+        Ok(_) if group.len() > 1 => return TransactionImpact::Split,
+        Ok(preview) => {
+            return TransactionImpact::Refuse(format!(
+                "this would remove the last provider of {}, which the graph declares: declare another package that \
+                 provides it",
+                list_packages(&preview.unprovided)
+            ));
+        }
         Err(error) if group.len() > 1 && error.is_conflict() => return TransactionImpact::Split,
         Err(_) => Vec::new(),
     };

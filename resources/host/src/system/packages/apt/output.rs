@@ -88,7 +88,7 @@ pub(super) fn parse_simulation(text: &str) -> TransactionPreview {
         let rests = text.lines().filter_map(|line| operations.iter().find_map(|start| line.strip_prefix(start)));
         rests.filter_map(|rest| rest.split(' ').next()).map(str::to_owned).collect()
     };
-    TransactionPreview { removed: names(&["Remv ", "Purg "]), installed: names(&["Inst "]) }
+    TransactionPreview { removed: names(&["Remv ", "Purg "]), installed: names(&["Inst "]), unprovided: Vec::new() }
 }
 
 /// A file that apt would download.

@@ -127,9 +127,11 @@ pub struct ResourceTraits {
     /// Whether the resource ignores notifications that result, directly or not, from correcting drift. For example,
     /// reverting a manual edit must not cause a reboot.
     pub ignores_restorations: bool,
-    /// Whether only polling finds the resource's drift. It is checked again after an apply that may have disturbed it.
-    pub is_polled: bool,
-    /// Whether the repair does nothing but write files, which cannot disturb a [polled](Self::is_polled) resource.
+    /// Whether the resource's drift is found only by polling, or by a watch that first runs a query. The resource is
+    /// checked again after an apply that may have disturbed it.
+    pub notices_drift_late: bool,
+    /// Whether the repair does nothing but write files, which cannot disturb a resource that
+    /// [notices drift late](Self::notices_drift_late).
     pub only_writes_files: bool,
     /// Whether only later package installations need the resource. Its failure then does not postpone a reboot.
     pub only_supplies_packages: bool,
@@ -164,7 +166,7 @@ impl ResourceTraits {
         planned_refresh: None,
         passes_refresh: false,
         ignores_restorations: false,
-        is_polled: false,
+        notices_drift_late: false,
         only_writes_files: false,
         only_supplies_packages: false,
         configures_packages: false,

@@ -855,7 +855,7 @@ impl Schedule {
             self.ready.push_front(slot);
         }
         self.release_last_waiter(now);
-        self.recheck_polled(now);
+        self.recheck_after_side_effects(now);
         self.update_order(now);
         // The released waiters may be blocked, so that nothing advances any more.
         self.deliver_late_refreshes(now);

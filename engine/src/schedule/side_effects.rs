@@ -1,5 +1,5 @@
-//! Checks polled resources again after an apply, because no event shows that another repair undid them. Enabling a
-//! firewall, for example, may reset a sysctl.
+//! Checks resources again after an apply if no event, or only a late one, shows that another repair undid them. Enabling
+//! a firewall, for example, may reset a sysctl, and upgrading one package may take away another.
 //!
 //! What such a check repairs causes no further round, so two resources that undo each other cannot keep a run busy.
 
@@ -9,10 +9,10 @@ use crate::schedule::Schedule;
 use crate::schedule::vertex::{LastCheck, ScheduledVertex};
 
 /// `meta.poll` alone does not count for a command or another tool's resource, whose repair may not be idempotent.
-fn is_polled(vertex: &ScheduledVertex) -> bool {
+fn needs_recheck(vertex: &ScheduledVertex) -> bool {
     let traits = &vertex.traits;
     traits.check_effect == CheckEffect::Compares
-        && (traits.is_polled || (vertex.meta.poll.is_some() && traits.check_is_proof))
+        && (traits.notices_drift_late || (vertex.meta.poll.is_some() && traits.check_is_proof))
 }
 
 impl Schedule {
@@ -36,7 +36,7 @@ impl Schedule {
     }
 
     /// Starts a round of checks once all other work has ended.
-    pub(super) fn recheck_polled(&mut self, now: Moment) {
+    pub(super) fn recheck_after_side_effects(&mut self, now: Moment) {
         let count = self.side_effects.count;
         let is_quiet = self.activities.working == 0 && self.activities.rechecking == 0;
         if count == self.side_effects.rechecked || !is_quiet || self.draining {
@@ -46,7 +46,7 @@ impl Schedule {
         for number in 0..self.slots.len() {
             let slot = self.slots[number];
             let vertex = &mut self.vertices[slot as usize];
-            if is_polled(vertex) && vertex.last_check == LastCheck::Clean && vertex.seen_side_effects != count {
+            if needs_recheck(vertex) && vertex.last_check == LastCheck::Clean && vertex.seen_side_effects != count {
                 vertex.delays_convergence = true;
                 self.raise(self.ticket_of(slot), Cause::Poll, now);
             }

@@ -282,6 +282,7 @@ impl Resource for Pkg {
     fn traits(&self) -> ResourceTraits {
         ResourceTraits {
             installs_package: self.package.wanted != DesiredPackageState::Uninstalled,
+            notices_drift_late: true,
             runs_last: is_own_package(&self.package.name),
             // debconf has the answers even if the package has not taken them.
             check_is_proof: !self.settings.reconfigures(),

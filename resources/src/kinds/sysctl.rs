@@ -172,7 +172,7 @@ impl Resource for Sysctl {
     type Drift = Drift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { is_polled: self.runtime, ..ResourceTraits::PROVABLE }
+        ResourceTraits { notices_drift_late: self.runtime, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

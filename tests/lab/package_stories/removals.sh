@@ -43,3 +43,18 @@ is "$(version second spare)" 1
 graph "pkg: [{name: spare, state: uninstalled}, {name: first, after: ['pkg[spare]']}, {name: mailer, after: ['pkg[first]']}]"
 apply
 is "$(version first)/$(version spare)" 1/
+
+# A run notices if its last change affects a package that it has already checked.
+last="after: ['pkg[mailer]', 'pkg[old]']"
+graph "pkg: [{name: mailer}, {name: old, state: newest}, {name: spare, meta: {noop: true}}, {name: first, state: uninstalled, $last}]"
+fails 'pkg[mailer]: failed: it is a virtual package'
+apt-get install -qqy first >/dev/null
+graph 'pkg: [{name: mailer}, {name: old, state: newest}]' \
+  "exec: [{name: tidy, cmd: 'dpkg -r app old && touch /tmp/tidy', shell: /bin/sh, creates: /tmp/tidy, $last}]"
+apply 'pkg[old]: is not installed: installed 1'
+sed -i '/^Provides/d; s/^Version: 1/Version: 2/' /tmp/trees/first/DEBIAN/control
+dpkg-deb --build /tmp/trees/first "$WWW/flat/first_2_all.deb" >/dev/null
+(cd "$WWW/flat" && dpkg-scanpackages . >Packages 2>/dev/null)
+apt-get update -qq
+graph "pkg: [{name: mailer}, {name: old, state: newest}, {name: first, state: newest, $last}]"
+fails 'pkg[first]: is 1, the newest is 2: changed from 1 to 2' 'pkg[mailer]: failed: it is a virtual package'

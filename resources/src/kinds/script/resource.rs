@@ -445,7 +445,7 @@ impl Resource for ScriptResource {
             uses_shipped_objects,
             disturbed_by,
             check_starts_processes: true,
-            is_polled: true,
+            notices_drift_late: true,
             ..ResourceTraits::DEFAULT
         }
     }

@@ -44,6 +44,14 @@ graph "pkg: [{name: spare, state: uninstalled}, {name: first, after: ['pkg[spare
 apply
 is "$(version first)/$(version spare)" 1/
 
+# The virtual package may be checked while it has no provider.
+graph "pkg: [{name: mailer}, {name: first, state: uninstalled}, {name: spare, after: ['exec[gap]']}]" \
+  "exec: [{name: gap, cmd: 'sleep 1; touch /tmp/gap', shell: /bin/sh, creates: /tmp/gap, after: ['pkg[first]']}]"
+apply
+lacks failed
+is "$(version first)/$(version spare)" /1
+apt-get install -qqy first spare- >/dev/null
+
 # A run notices if its last change affects a package that it has already checked.
 last="after: ['pkg[mailer]', 'pkg[old]']"
 graph "pkg: [{name: mailer}, {name: old, state: newest}, {name: spare, meta: {noop: true}}, {name: first, state: uninstalled, $last}]"

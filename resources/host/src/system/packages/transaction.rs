@@ -132,7 +132,7 @@ impl<'t> PackageTransaction<'t> {
             let is_chosen = member.wanted == DesiredPackageState::Newest
                 || (member.wanted == DesiredPackageState::Installed && !is_right);
             if let Some(exclusion) = exclusion {
-                transaction.outcomes.insert(member.name.clone(), Err(Fault::new(exclusion.message)));
+                transaction.outcomes.insert(member.name.clone(), Err(exclusion.fault));
             } else if let Some((source, error)) = unread.as_ref().filter(|_| is_chosen) {
                 let why = format!("the new package source {source} may have another version, and cannot be read");
                 let fault = Fault::new(format!("{why}; correct or remove it: {error}"));
@@ -188,7 +188,8 @@ impl<'t> PackageTransaction<'t> {
             }
             let providers = list_packages(providers);
             let message = format!("it is a virtual package: specify one of the packages that provide it: {providers}");
-            return Some(Exclusion::temporary(format!("{message}{refresh_message}")));
+            // Another resource may be about to install a provider.
+            return Some(Exclusion { fault: Fault::missing(format!("{message}{refresh_message}")), temporary: true });
         }
         let Some(AvailableVersions { newest, versions, partial }) = self.available.get(&member.name) else {
             let hint = self.backend.hint_for_unknown(&member.name).map(|hint| format!(": {hint}")).unwrap_or_default();
@@ -424,18 +425,18 @@ fn halves(group: &[PackageChange]) -> [Vec<PackageChange>; 2] {
 
 /// Why a package is left out of the transaction.
 struct Exclusion {
-    message: String,
+    fault: Fault,
     /// Refreshed package lists may help.
     temporary: bool,
 }
 
 impl Exclusion {
     fn permanent(message: String) -> Self {
-        Self { message, temporary: false }
+        Self { fault: Fault::new(message), temporary: false }
     }
 
     fn temporary(message: String) -> Self {
-        Self { message, temporary: true }
+        Self { fault: Fault::new(message), temporary: true }
     }
 }
 
@@ -512,8 +513,7 @@ pub(super) async fn forecast_transaction(
     let mut forecasts = transaction.preview_all(possible).await;
     let forecast = |member: &PackageChange| {
         if let Some(exclusion) = transaction.exclusion(member, None) {
-            let fault = Fault::new(exclusion.message);
-            return Err(ForecastError { fault, depends_on_sources: exclusion.temporary });
+            return Err(ForecastError { fault: exclusion.fault, depends_on_sources: exclusion.temporary });
         }
         forecasts.remove(&member.name).unwrap_or(Ok(Vec::new()))
     };

@@ -50,12 +50,19 @@ graph "pkg: [{name: mailer}, {name: first, state: uninstalled}, {name: spare, af
 apply
 lacks failed
 is "$(version first)/$(version spare)" /1
-apt-get install -qqy first spare- >/dev/null
+
+# A virtual package and its provider may share a transaction. Their results reach the engine in either order.
+graph 'pkg: [{name: first}, {name: mailer}]'
+for _ in 1 2 3 4; do
+  dpkg --purge first spare &>/dev/null
+  apply
+  lacks failed
+done
 
 # A run notices if its last change affects a package that it has already checked.
 last="after: ['pkg[mailer]', 'pkg[old]']"
 graph "pkg: [{name: mailer}, {name: old, state: newest}, {name: spare, meta: {noop: true}}, {name: first, state: uninstalled, $last}]"
-fails 'pkg[mailer]: failed: it is a virtual package'
+fails 'pkg[mailer]: failed: it is a virtual package, and nothing provides it yet: spare must be installed first'
 apt-get install -qqy first >/dev/null
 graph 'pkg: [{name: mailer}, {name: old, state: newest}]' \
   "exec: [{name: tidy, cmd: 'dpkg -r app old && touch /tmp/tidy', shell: /bin/sh, creates: /tmp/tidy, $last}]"

@@ -70,6 +70,7 @@ pub(super) async fn run_transaction(
         Err(fault) => return (members.iter().map(|_| Err(fault.clone().untouched())).collect(), Vec::new()),
         Ok((mut transaction, possible)) => {
             transaction.run(possible, allowances).await;
+            transaction.accept_provided(members).await;
             transaction
         }
     };
@@ -186,8 +187,15 @@ impl<'t> PackageTransaction<'t> {
             if providers.len() == 1 && is_any_version && self.backend.installs_sole_providers() {
                 return None;
             }
-            let providers = list_packages(providers);
-            let message = format!("it is a virtual package: specify one of the packages that provide it: {providers}");
+            let message = match providers.iter().find(|provider| self.wanted.wants_installed(provider)) {
+                Some(provider) => {
+                    format!("it is a virtual package, and nothing provides it yet: {provider} must be installed first")
+                }
+                None => format!(
+                    "it is a virtual package: specify one of the packages that provide it: {}",
+                    list_packages(providers)
+                ),
+            };
             // Another resource may be about to install a provider.
             return Some(Exclusion { fault: Fault::missing(format!("{message}{refresh_message}")), temporary: true });
         }
@@ -351,6 +359,27 @@ impl<'t> PackageTransaction<'t> {
                 tracing::warn!("the package tool changed {}, and then failed: {}", names.join(", "), error.message);
             }
             groups.extend(self.retry_groups(remaining, group.len(), &error));
+        }
+    }
+
+    /// Clears the failure of each virtual package whose provider this transaction has installed.
+    async fn accept_provided(&mut self, members: &[PackageChange]) {
+        let lacks_provider = |member: &&PackageChange| {
+            self.providers.contains_key(&member.name) && matches!(self.outcomes.get(&member.name), Some(Err(_)))
+        };
+        let failed: Vec<_> = members.iter().filter(lacks_provider).collect();
+        if failed.is_empty() {
+            return;
+        }
+        let names: Vec<_> = failed.iter().map(|member| member.name.as_str()).collect();
+        let states = self.backend.current_states(&names).await;
+        for member in failed {
+            let outcome = match &states {
+                Ok(states) if member.difference(states, &self.available).is_some() => continue,
+                Ok(_) => Ok(None),
+                Err(fault) => Err(fault.clone()),
+            };
+            self.outcomes.insert(member.name.clone(), outcome);
         }
     }
 

@@ -285,6 +285,9 @@ pub struct NodeStatus {
     pub address: String,
     pub feed: Option<FeederStatus>,
     pub removed: bool,
+    /// Always false on an attached host, which does not monitor its disk.
+    #[serde(default)]
+    pub disk_full: bool,
     #[serde(default)]
     pub usage: StoreUsage,
     /// The membership changes of the autopilot while this host led, the latest last.

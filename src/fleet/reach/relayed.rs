@@ -83,6 +83,15 @@ impl RelayRoute {
     }
 }
 
+/// How much a host can do for a command, from the most to the least.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum HostFitness {
+    Fit,
+    /// It cannot receive the files of a deploy.
+    DiskFull,
+    NoQuorum,
+}
+
 /// One running relay.
 struct Relay {
     login: Login,
@@ -196,18 +205,19 @@ impl RelayedAgent {
         Ok(relay)
     }
 
-    /// The first host that is in the mesh and has a majority, or else the first that is in the mesh.
+    /// The first of the fittest hosts that are in the mesh.
     fn choose(&self) -> Result<Relay, Failure> {
-        let (mut failures, mut isolated) = (Vec::new(), None);
+        let mut failures = Vec::new();
+        let mut unfit = Vec::new();
         if let ([route], None) = (&self.routes[..], &self.cluster) {
             return Relay::start(route, &self.password);
         }
         for route in &self.routes {
             match Relay::start(route, &self.password)
-                .and_then(|mut relay| Ok((relay.has_quorum(self.cluster.as_deref())?, relay)))
+                .and_then(|mut relay| Ok((relay.fitness(self.cluster.as_deref())?, relay)))
             {
-                Ok((true, relay)) => return Ok(relay),
-                Ok((false, relay)) => isolated = isolated.or(Some(relay)),
+                Ok((HostFitness::Fit, relay)) => return Ok(relay),
+                Ok(candidate) => unfit.push(candidate),
                 Err(failure) => failures.push(format!("\n  {failure}")),
             }
         }
@@ -217,7 +227,8 @@ impl RelayedAgent {
             .map_or("", |_| "\nTry another member with --via, or restart the agents with `mgmt enroll`");
         let hosts = if self.cluster.is_some() { "admin host" } else { "--via host" };
         let message = format!("no {hosts} is responding{}{remedy}", failures.concat());
-        isolated.ok_or_else(|| Failure::new(Exit::Unavailable, message))
+        let best = unfit.into_iter().min_by_key(|(fitness, _)| *fitness);
+        best.map(|(_, relay)| relay).ok_or_else(|| Failure::new(Exit::Unavailable, message))
     }
 }
 
@@ -240,15 +251,20 @@ impl Relay {
     }
 
     /// Fails unless the host's agent responds, and is a member of `cluster` if that is given.
-    fn has_quorum(&mut self, cluster: Option<&str>) -> Result<bool, Failure> {
+    fn fitness(&mut self, cluster: Option<&str>) -> Result<HostFitness, Failure> {
         let host = self.target.to_string();
         let (status, _) = self
             .exchange(&to_json(RelayRequest::Identify), true)
             .map_err(|failure| Failure::new(failure.exit, format!("{}: {failure}", Escaped(&host))))?;
         let mesh = AgentStatus::deserialize(status).map_err(|_| unknown_form())?.mesh.unwrap_or_default();
-        let Some(cluster) = cluster else { return Ok(mesh.quorum) };
+        let fitness = match &mesh.node {
+            _ if !mesh.quorum => HostFitness::NoQuorum,
+            Some(node) if node.disk_full => HostFitness::DiskFull,
+            _ => HostFitness::Fit,
+        };
+        let Some(cluster) = cluster else { return Ok(fitness) };
         match mesh.node {
-            Some(node) if node.cluster == cluster && !node.removed => Ok(mesh.quorum),
+            Some(node) if node.cluster == cluster && !node.removed => Ok(fitness),
             _ => {
                 Err(Failure::new(Exit::Unavailable, format!("{} is not a member of cluster {cluster}", Escaped(&host))))
             }

@@ -201,7 +201,7 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
     hosts["e"].sh("! test -e /etc/mgmt");
     assert_members(&hosts, &all);
 
-    // The first admin is off, and then back in a mesh of its own.
+    // The first admin has a full disk, then is off, and then is back in a mesh of its own.
     let a_first = "f=.config/mgmt/meshes/prod; python3 -c 'import json, sys; m = json.load(sys.stdin); m[\"value\"][\"admins\"].sort(key=str); \
         print(json.dumps(m))' <$f >sorted; mv sorted $f";
     let through_another = |line: &str, text| {
@@ -209,7 +209,11 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
         assert!(!output.contains("through a"), "{output}");
     };
     hosts.write_site("resources: {file: [{path: /etc/one, content: one}]}");
-    hosts["a"].sh("systemctl stop ssh mgmt");
+    hosts["a"].sh("! cat /dev/zero >/var/lib/filler");
+    hosts.wait_for("mgmt members", "disk full");
+    hosts.expect("mgmt deploy /srv/site --plan --via a", 74, &["a: cannot use the files of the version: No space"]);
+    through_another("mgmt deploy /srv/site --plan", "file[/etc/one]: would change");
+    hosts["a"].sh("rm /var/lib/filler; systemctl stop ssh mgmt");
     hosts.wait_for("mgmt members", "down");
     through_another("mgmt deploy /srv/site --soak 1s", "Deploy complete: 3 updated");
     hosts["a"].sh("rm -r /var/lib/mgmt; mgmt cluster init; systemctl start mgmt ssh");

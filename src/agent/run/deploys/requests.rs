@@ -133,7 +133,12 @@ impl AgentControlHandler {
                 to_json(deploys.applies_versions)
             }
             OperatorRequest::Site { site, texts } => to_json(snapshot(&*node?, site, texts).await),
-            OperatorRequest::Upload(command, parts) => to_json(self.receive_files(&*node?, &command, parts).await?),
+            OperatorRequest::Upload(command, parts) => {
+                // The operator may be on another machine.
+                let on_this_host =
+                    |failure: Failure| Failure::new(failure.exit, format!("{}: {failure}", self.hostname));
+                to_json(self.receive_files(&*node?, &command, parts).await.map_err(on_this_host)?)
+            }
             OperatorRequest::Distribute(command) => {
                 distribute_bundle(&*node?, &deploys.blobs, &command).await.map(to_json)?
             }

@@ -84,6 +84,7 @@ fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
             snapshots: feed.snapshots_fetched,
         }),
         removed: replica_status.removed || node.removal().is_some(),
+        disk_full: has_full_disk(node),
         usage: node.store.read(store_usage),
         steps: steps.collect(),
     };
@@ -134,10 +135,13 @@ pub(super) fn failed_snapshot(node: &Node) -> Option<String> {
     ))
 }
 
+fn has_full_disk(node: &Node) -> bool {
+    node.replica.group().is_some_and(|group| group.disk_health().disk_space == Some(DiskSpace::None))
+}
+
 /// Such a master still answers, so the mesh seems to have its quorum.
 pub(super) fn full_disk(node: &Node) -> Option<String> {
-    let space = node.replica.group().filter(|_| node.is_master() && !node.setup.transient)?.disk_health().disk_space;
-    (space == Some(DiskSpace::None)).then(|| {
+    (node.is_master() && !node.setup.transient && has_full_disk(node)).then(|| {
         "this master cannot accept writes because its disk is full: free some space for its state directory".to_owned()
     })
 }

@@ -115,7 +115,6 @@ fn a_contested_file_is_repaired_less_often() {
     command.env(TIMER_DIVISOR_VARIABLE, TIMER_DIVISOR.to_string());
     let agent = LabAgent::start_as(&scratch, command, &scratch.prefix());
     agent.wait_until_converged();
-    let before = agent.status_number("/changes");
     let over = AtomicBool::new(false);
     let (quick, slow_time) = std::thread::scope(|threads| {
         threads.spawn(|| {
@@ -129,7 +128,7 @@ fn a_contested_file_is_repaired_less_often() {
             let start = Instant::now();
             let reported_at = agent.status_number("/changes");
             agent.wait_until("it has repaired three more times", || agent.status_number("/changes") >= reported_at + 3);
-            (reported_at - before, start.elapsed())
+            (reported_at, start.elapsed())
         }));
         over.store(true, Ordering::Relaxed);
         changes.unwrap()
@@ -138,6 +137,7 @@ fn a_contested_file_is_repaired_less_often() {
     requirements::print_result(&format!(
         "a fight: {quick} repairs until it is reported, three more in {slow_time:.1?}"
     ));
+    // Creating the file is the first repair, and the report precedes the twenty-first.
     assert!(quick >= 20, "it is reported after {quick} repairs");
     assert!(slow_time >= Duration::from_secs(2), "the pauses are 1, 2 and 4 s, but three repairs took {slow_time:?}");
     agent.wait_until("the file is repaired", || fs::read_to_string(&path).is_ok_and(|is| is == "ours\n"));

@@ -125,6 +125,29 @@ fn undo_and_pauses_work_on_a_disk_that_is_nearly_or_wholly_full() {
 }
 
 #[test]
+fn an_edit_that_is_reverted_while_it_is_being_saved_comes_back() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = SystemdHost::with_service(
+        "mkdir /disk; mount -t tmpfs -o mode=755 none /disk",
+        "resources: {file: [{path: /disk/conf, content: right}, {path: /srv/conf, content: right}]}",
+    );
+    for path in ["/srv/conf", "/disk/conf"] {
+        // The agent waits only a second for the editor, which a busy machine may delay for longer.
+        mgmt_testkit::wait::wait_until("the editor has been quick enough", || {
+            host.wait_until_right();
+            let save = format!(
+                "start=$(date +%s%3N); exec 3>{path}.new; mv {path}.new {path}
+                until grep -q right {path}; do sleep 0.01; done; sleep 0.1; echo edited >&3
+                echo $(($(date +%s%3N) - start < 1000))"
+            );
+            host.sh(&save) == "1\n"
+        });
+        host.wait_until_right();
+        assert_eq!(host.sh(&format!("mgmt undo {path} --yes >&2; cat {path}; mgmt resume --yes >&2")), "edited\n");
+    }
+}
+
+#[test]
 fn the_keys_of_a_user_can_be_paused_and_come_back() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(

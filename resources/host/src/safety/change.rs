@@ -168,6 +168,16 @@ impl Change<'_> {
         self.safety.inspect(|safety| safety.restore_point.note_tree(staging, path));
     }
 
+    /// In a repair of drift, lets a program finish writing the first file that was replaced, so that undo has all of it.
+    /// Call it before [`Change::sync`].
+    pub async fn keep_late_writes(&self) {
+        let replaced = self.replaced.lock().take();
+        if let Some((_, old)) = &replaced {
+            self.undo.keep_late_writes(old).await;
+        }
+        *self.replaced.lock() = replaced;
+    }
+
     /// Makes the versions that were kept so far durable, together with the syncs of other repairs.
     pub async fn sync(&self, batcher: &FsyncBatcher) {
         self.undo.finish_in_batch(batcher).await;

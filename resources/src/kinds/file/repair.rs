@@ -60,7 +60,7 @@ pub(super) async fn apply_repair(
             let has_known_size = matches!(drift.repair, FileRepair::Write { .. }) && !is_produced(drift);
             change.done(has_known_size.then(|| (&*drift.desired.path, written_bytes(drift))));
         }
-        change.sync(&host.fsync).await;
+        sync_old_versions(host, drift, &change).await;
         let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
         // If no room can be made, the full disk is the failure to report.
         if !(is_full
@@ -70,6 +70,14 @@ pub(super) async fn apply_repair(
             return result.map_err(|fault| if is_as_checked(drift) { fault.untouched() } else { fault });
         }
     }
+}
+
+async fn sync_old_versions(host: &HostServices, drift: &FileDrift, change: &Change<'_>) {
+    // An edit waits for other programs before it starts. A writer that remains is an earlier edit, which is syncing.
+    if !drift.desired.is_edit {
+        change.keep_late_writes().await;
+    }
+    change.sync(&host.fsync).await;
 }
 
 /// Whether a failed repair has left the entry as the check has found it. A directory does not tell that of its members.
@@ -222,7 +230,7 @@ async fn write_file(
     }
     let (length, file) = (temporary.length, temporary.into_file());
     // On another file system, the old version has to be durable before its replacement is.
-    change.sync(&host.fsync).await;
+    sync_old_versions(host, drift, change).await;
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
     let is_about_contents = |it: &FileDifference| matches!(it, FileDifference::Contents);
     if drift.security.is_some() && replaces.is_some() && !drift.differences.iter().any(is_about_contents) {

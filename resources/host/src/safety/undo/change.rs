@@ -1,5 +1,7 @@
 //! Puts the versions that one repair replaces into the undo store.
 
+mod late_writes;
+
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
@@ -45,6 +47,8 @@ pub struct UndoChange<'a> {
 struct NewVersion {
     stored: PathBuf,
     form: VersionForm,
+    /// The entry before it was kept.
+    original: Stat,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -166,12 +170,11 @@ impl<'a> UndoChange<'a> {
         // A file with another name could still be changed through that.
         let link = || may_link && stat.st_nlink == 1 && linkat(directory, name, CWD, &stored, AtFlags::empty()).is_ok();
         if link() || (with_reserve(&|| create_folder(&folder, origin))? && link()) {
-            return Ok(Some(NewVersion {
-                stored,
-                form: if is_file { VersionForm::Link } else { VersionForm::Complete },
-            }));
+            let form = if is_file { VersionForm::Link } else { VersionForm::Complete };
+            return Ok(Some(NewVersion { stored, form, original: stat }));
         }
-        let version = NewVersion { stored, form: if is_file { VersionForm::Copy } else { VersionForm::Complete } };
+        let form = if is_file { VersionForm::Copy } else { VersionForm::Complete };
+        let version = NewVersion { stored, form, original: stat };
         with_reserve(&|| {
             copy_entry((directory, name), (CWD, &version.partial()), store.limits().file_size).map(|_| true)
         })?;

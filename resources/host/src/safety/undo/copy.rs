@@ -35,32 +35,32 @@ pub(in crate::safety) fn copy_entry(
     } else if is_node(stat.st_mode) {
         return copy_node(from, to, &stat).map(|()| None);
     }
-    let open = |(directory, name): NamedEntry<'_>, flags: OFlags| {
-        fs::openat(
-            directory,
-            name,
-            flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
-            Mode::RUSR | Mode::WUSR,
-        )
-        .map(File::from)
-    };
-    let original = open(from, OFlags::RDONLY)?;
+    copy_open_entry(&open(from, OFlags::RDONLY)?, to, bytes_max).map(Some)
+}
+
+fn open((directory, name): NamedEntry<'_>, flags: OFlags) -> io::Result<File> {
+    let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(fs::openat(directory, name, flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+/// Like [`copy_entry`], for a file or directory that is open for reading.
+pub(super) fn copy_open_entry(original: &File, to: NamedEntry<'_>, bytes_max: u64) -> io::Result<File> {
     let metadata = original.metadata()?;
     if metadata.is_dir() {
         fs::mkdirat(to.0, to.1, Mode::RWXU)?;
         let copy = open(to, OFlags::DIRECTORY)?;
-        return copy_attributes(&original, &metadata, &copy).map(|()| Some(copy));
+        return copy_attributes(original, &metadata, &copy).map(|()| copy);
     }
     let mut copy = open(to, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
     let contents = match metadata.blocks() * 512 < metadata.len() {
-        true => copy_with_holes(&original, &mut copy, metadata.len().min(bytes_max)),
-        false => io::copy(&mut (&original).take(bytes_max), &mut copy).map(drop),
+        true => copy_with_holes(original, &mut copy, metadata.len().min(bytes_max)),
+        false => io::copy(&mut original.take(bytes_max), &mut copy).map(drop),
     };
-    let result = contents.and_then(|()| copy_attributes(&original, &metadata, &copy));
+    let result = contents.and_then(|()| copy_attributes(original, &metadata, &copy));
     if result.is_err() {
         fs::unlinkat(to.0, to.1, AtFlags::empty())?;
     }
-    result.map(|()| Some(copy))
+    result.map(|()| copy)
 }
 
 /// Copies a saved symbolic link to `name` in `directory`.

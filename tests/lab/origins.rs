@@ -191,10 +191,10 @@ fn misleading_changes_give_no_wrong_login() {
     assert_eq!(origin, Origin::default(), "a write that raises no event has no origin");
 
     let origin = origin_after(&mut || {
-        host.sh("pkill -STOP -x mgmt");
+        host.suspend_agent();
         bela.run("echo x >>/etc/w/a");
         anna.run(": >>/etc/w/a");
-        host.sh("pkill -CONT -x mgmt");
+        host.continue_agent();
     });
     assert_eq!((origin.login, origin.unit), (None, None), "two people have written");
 

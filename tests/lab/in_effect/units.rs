@@ -160,8 +160,11 @@ fn reverted_drift_restarts_only_a_service_that_may_have_read_it() {
     assert_eq!(runs(), first);
 
     // The agent learns of the edit only after the service has read it.
-    host.sh("sleep 1.5; systemctl kill -s STOP mgmt; echo edited >/srv/conf; systemctl restart db
-        until grep -q edited /run/db; do sleep 0.1; done; systemctl kill -s CONT mgmt");
+    host.sh("sleep 1.5");
+    host.suspend_agent();
+    host.sh("echo edited >/srv/conf; systemctl restart db");
+    host.wait_for("cat /run/db", "edited");
+    host.continue_agent();
     host.wait_for("cat /run/db", "declared");
 
     let plain_run = || host.sh("systemctl show -P InvocationID plain");

@@ -99,7 +99,7 @@ fn confirm_data_loss(trial: &Trial<'_>, resource: &str) {
 pub(super) fn check_damages(trial: &Trial<'_>) {
     let (host, probes) = (trial.host, trial.case.first_state().probes);
     let polled_repairs = || host.sh("mgmt events --local --json --last 1000").matches("\"poll\"").count();
-    let signal = |name| host.sh(&format!("kill -{name} $(systemctl show --value -p MainPID mgmt)"));
+    let signal_agent = |command| host.sh(&format!("{command} $(systemctl show --value -p MainPID mgmt)"));
     for damage in &trial.case.damages {
         let (command, trigger, emptied) = match damage {
             Damage::WithEvent(run) => (run, Trigger::Event, None),
@@ -115,10 +115,10 @@ pub(super) fn check_damages(trial: &Trial<'_>) {
             host.sh(command);
         } else {
             // The agent is suspended until a judge has seen the damage. Its events wait in the kernel.
-            signal("STOP");
+            signal_agent("suspend_process");
             host.sh(command);
             assert!(trial.ask(&probes).is_err(), "no judge notices `{command}`");
-            signal("CONT");
+            signal_agent("kill -CONT");
         }
         if trigger == Trigger::Recheck {
             host.sh("mgmt recheck");

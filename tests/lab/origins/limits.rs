@@ -63,10 +63,10 @@ fn the_setting_takes_effect_without_a_restart_and_no_writer_waits_for_the_agent(
     // More events than the kernel queues. The agent loses some, so it must not name the one writer that it has seen.
     let flood = "python3 -c \"import os; [(open(f'/srv/w/{n}', 'w').close(), os.remove(f'/srv/w/{n}')) for n in range(17000)]\"";
     let before = host.shell("mgmt events | grep -c drift");
-    host.sh(&format!(
-        "kill -STOP {agent}; : >>/srv/w/a; {flood}; cp /etc/issue /srv/w/a; kill -CONT {agent}
-        until grep -qx right /srv/w/a; do sleep 0.1; done"
-    ));
+    host.suspend_agent();
+    host.sh(&format!(": >>/srv/w/a; {flood}; cp /etc/issue /srv/w/a"));
+    host.continue_agent();
+    host.wait_for("cat /srv/w/a", "right");
     wait_until("the repair is reported", || host.shell("mgmt events | grep -c drift") != before);
     let event = host.sh("mgmt events | grep drift | tail -1");
     assert!(!event.contains(" by "), "{event}");

@@ -14,7 +14,7 @@ const NOTICE: &str = "is managed, so your change was reverted.";
 /// Many times the delay of a notice.
 const NOTICE_TIME: Duration = Duration::from_secs(2);
 
-/// Repeats a change until a notice appears, and returns the command that it offers.
+/// Repeats a change until a notice appears, and returns the command that the last notice offers.
 #[track_caller]
 fn offered_command(host: &PeopleHost, login: &mut Login, name: &str, command: &str) -> String {
     let notice = format!("mgmt: /etc/w/{name} {NOTICE}\r\n");
@@ -23,7 +23,8 @@ fn offered_command(host: &PeopleHost, login: &mut Login, name: &str, command: &s
         login.shows_within(NOTICE_TIME, &notice)
     });
     assert!(is_told, "{command}: {}", login.output());
-    login.run("true");
+    // An editor first moves the file away. If that is repaired separately, a second notice follows.
+    delay_for(NOTICE_TIME);
     let output = login.output();
     let advice = output.rsplit_once(&notice).unwrap().1.lines().next().unwrap();
     advice.split_once(": ").unwrap().1.trim().to_owned()

@@ -82,6 +82,19 @@ impl SystemdHost {
         self.run(&["sh", "-ec", &format!("export DEBIAN_FRONTEND=noninteractive no_proxy='*'; {lines}")])
     }
 
+    /// Sends SIGSTOP to the agent, and waits until it has taken effect. Threads stop one by one, and one that still runs
+    /// can make a repair.
+    #[track_caller]
+    pub(crate) fn suspend_agent(&self) {
+        self.sh("agent=$(systemctl show --value -p MainPID mgmt); kill -STOP $agent
+            while grep -h ^State /proc/$agent/task/*/status | grep -qv stopped; do sleep 0.02; done");
+    }
+
+    #[track_caller]
+    pub(crate) fn continue_agent(&self) {
+        self.sh("kill -CONT $(systemctl show --value -p MainPID mgmt)");
+    }
+
     /// Applies a site with these resources, in flow style. It must end with this code, and print these texts.
     #[track_caller]
     pub(crate) fn expect_apply(&self, resources: &str, code: i32, texts: &[&str]) -> String {

@@ -12,6 +12,12 @@ keep_running() {
   systemctl enable --quiet --now "$1"
 }
 
+# suspend_process PID: returns when SIGSTOP has taken effect. Threads stop one by one.
+suspend_process() {
+  kill -STOP "$1"
+  while grep -hs ^State /proc/"$1"/task/*/status | grep -v stopped >/dev/null; do sleep 0.1; done
+}
+
 # interrupt_apply SIGNAL CONDITION: once the condition holds, sends the signal to the script that the `apply` in the
 # background is running. Its mgmt makes no further attempt.
 interrupt_apply() {
@@ -22,9 +28,8 @@ interrupt_apply() {
   done
   mgmt=$(pgrep -ox mgmt)
   script=$(pgrep -oP "$mgmt")
-  kill -STOP "$mgmt"
-  # Threads stop one by one, and one that still runs would reap the script.
-  while grep -h ^State /proc/"$mgmt"/task/*/status | grep -qv stopped; do sleep 0.1; done
+  # Otherwise it would reap the script.
+  suspend_process "$mgmt"
   kill -"$1" "$script"
   while grep ^State "/proc/$script/status" | grep -qv zombie; do sleep 0.3; done
   kill -KILL "$mgmt"

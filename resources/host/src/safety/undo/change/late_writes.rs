@@ -32,7 +32,8 @@ impl UndoChange<'_> {
             sleep(POLL_INTERVAL).await;
         }
         let contents = |stat: &Stat| (stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
-        let (now, mut versions) = (fstat(old)?, self.unsynced.lock());
+        let now = fstat(old)?;
+        let mut versions = self.unsynced.lock();
         if contents(&now) == contents(&versions[index].original) {
             return Ok(());
         }
@@ -66,9 +67,11 @@ mod tests {
     /// Removes a file that `write` has open and has not written yet. Returns the contents of its versions.
     async fn kept_after(has_second_name: bool, write: impl AsyncFnOnce(File)) -> Vec<String> {
         let folder = tempfile::tempdir().unwrap();
-        let (store, path) = (UndoStore::in_directory(folder.path()), folder.path().join("a"));
+        let store = UndoStore::in_directory(folder.path());
+        let path = folder.path().join("a");
         store.set_limits(UndoLimits { file_size: 8, ..UndoLimits::default() });
-        let (writer, old) = (File::create(&path).unwrap(), File::open(&path).unwrap());
+        let writer = File::create(&path).unwrap();
+        let old = File::open(&path).unwrap();
         if has_second_name {
             // It is then copied without a link, as on another file system.
             fs::hard_link(&path, folder.path().join("b")).unwrap();

@@ -22,7 +22,7 @@ defaults:
 
 # Set no RUSTFLAGS: they would replace the flags that make the program static.
 env:
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   test:
@@ -128,7 +128,7 @@ jobs:
     needs: test
     runs-on: ubuntu-24.04
     # The program contains the C library of the system that builds it, and .ci/release checks a build on Debian 12.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 120
     strategy:
       matrix:

@@ -154,7 +154,7 @@ fn spawn(count: usize, at_once: usize, run: fn(&mut Command) -> std::io::Result<
         for _ in 0..at_once {
             scope.spawn(|| {
                 let take = |left: usize| left.checked_sub(1);
-                while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+                while left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                     assert!(run(&mut Command::new("/bin/true")).expect("a process").success());
                 }
             });

@@ -77,7 +77,7 @@ impl ProcessLog {
     fn read_from(&self, offset: u64) -> String {
         let mut bytes = vec![0; usize::try_from(self.length() - offset).expect("it is in memory")];
         self.file.read_exact_at(&mut bytes, offset).expect("it only grows");
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     fn report(&self, status: ExitStatus) -> String {

@@ -118,6 +118,8 @@ pub fn check_host_name(name: &str) -> Result<(), HostNameError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use crate::mutant::Mutant;
 
     use std::fmt::Write as _;
@@ -194,7 +196,7 @@ mod tests {
     #[test]
     fn the_mutant_resumes_an_old_id_without_its_log() {
         let wiped = || ResumeDecision::decide(&IdentityFile::Valid(identity(Some(7))), LogCondition::Missing);
-        assert!(matches!(wiped(), ResumeDecision::Rejoin { old: Some(7), .. }));
+        assert_matches!(wiped(), ResumeDecision::Rejoin { old: Some(7), .. });
         let _wrong = mutant::activate(Some(Mutant::IncarnationNotChecked));
         assert_eq!(wiped(), ResumeDecision::Resume(identity(Some(7))));
     }

@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a test that measures")]
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -203,7 +204,7 @@ async fn invalid_certificates() {
             Ok(connection) => end(&connection).await,
             Err(error) => error,
         };
-        assert!(matches!(error, ConnectionError::ConnectionClosed(_)), "{error}");
+        assert_matches!(error, ConnectionError::ConnectionClosed(_));
     }
     let stranger = scene.mesh.authority.issue(&name(ROGUE));
     for credentials in [None, Some(&stranger)] {
@@ -218,7 +219,7 @@ async fn invalid_certificates() {
     }
     let rogue = Rogue::new(Some(&scene.mesh.credentials(ROGUE)), b"something else", 1 << 20);
     let error = rogue.connect(scene.at).await.unwrap_err();
-    assert!(matches!(error, ConnectionError::ConnectionClosed(_)), "{error}");
+    assert_matches!(error, ConnectionError::ConnectionClosed(_));
     // The other direction: the called peer has the wrong certificate.
     for credentials in [expired, foreign, scene.mesh.credentials(PeerId(77))] {
         let endpoint = Endpoint::bind(patient(loopback())).unwrap();

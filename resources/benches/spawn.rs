@@ -83,7 +83,7 @@ fn bare(piped: bool) {
     std::thread::scope(|scope| {
         for _ in 0..IN_FLIGHT {
             scope.spawn(|| {
-                while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+                while left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
                     let mut command = Command::new("/bin/true");
                     command.stdin(Stdio::null());
                     if piped {
@@ -119,7 +119,7 @@ async fn exec(resource: &AnyResource) {
     for _ in 0..IN_FLIGHT {
         let (resource, left) = (Arc::clone(resource), Arc::clone(&left));
         tasks.spawn(async move {
-            while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+            while left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
                 let look = CheckContext::for_cause(Cause::First);
                 let CheckResult::Drifted(fix) = Arc::clone(&resource).check(look).await.unwrap() else {
                     panic!("clean")

@@ -85,7 +85,8 @@ pub fn parse_past(text: &str) -> Result<SystemTime, String> {
     }
     let in_utc = |_| jiff::tz::Offset::UTC.to_timestamp(text.trim_end_matches(" UTC").parse()?);
     let time = text.parse::<jiff::Timestamp>().or_else(in_utc);
-    time.map(Into::into).map_err(|_| "expected an age such as 2h or 7d, or a time such as 2026-12-24T18:00Z".to_owned())
+    time.and_then(SystemTime::try_from)
+        .map_err(|_| "expected an age such as 2h or 7d, or a time such as 2026-12-24T18:00Z".to_owned())
 }
 
 /// A moment of the future for people, such as `2026-12-24 18:00 UTC (in 2 h)`.

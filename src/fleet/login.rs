@@ -104,7 +104,7 @@ impl SshSettings {
         target.add_options(&mut ssh);
         ssh.args(["-G", "--", &target.destination]);
         let output = ssh.stdin(Stdio::null()).output().map(|output| output.stdout).unwrap_or_default();
-        Self(String::from_utf8_lossy(&output).into_owned())
+        Self(String::from_utf8_lossy_owned(output))
     }
 
     pub(crate) fn values(&self, name: &str) -> impl Iterator<Item = &str> {

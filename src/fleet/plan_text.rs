@@ -62,7 +62,7 @@ fn entry_row(entry: &PlanEntry, indent: &str) -> PlanRow {
         PlanMark::ReportedOnly => (Tone::Warning, '!'),
         PlanMark::Unknown => (Tone::Active, '?'),
     };
-    let mark = match entry.resource.strip_prefix("export[").and_then(|rest| rest.strip_suffix(']')) {
+    let mark = match entry.resource.strip_circumfix("export[", ']') {
         Some(key) => format!("{sign} shared data '{}'", shared_name(key)),
         None => format!("{sign} {}", entry.resource),
     };

@@ -266,6 +266,8 @@ impl LeaderService {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -326,7 +328,7 @@ mod tests {
         let Err(Rejected::Outcome(outcome)) = desk.authorize(&member(2), &admin, TIME) else {
             panic!("it must be rejected")
         };
-        assert!(matches!(CommandOutcome::decode(&outcome).unwrap().result, Err(CommandError::NotAllowed(_))));
+        assert_matches!(CommandOutcome::decode(&outcome).unwrap().result, Err(CommandError::NotAllowed(_)));
     }
 
     #[test]

@@ -2,6 +2,8 @@
 //!
 //! An input has a line each for a schedule, a command and a variable. The rest is a crontab.
 
+use std::assert_matches;
+
 use mgmt_resources::kinds::cron::examine::{calendar_events, command_parts, compared_command, edited_crontab};
 
 /// Converts the job for systemd, and writes it into the crontab.
@@ -10,7 +12,7 @@ pub fn crontab(bytes: &[u8]) {
     let mut parts = text.splitn(4, '\n');
     let [schedule, cmd, variable, before] = [(); 4].map(|()| parts.next().unwrap_or_default());
     if let Some((events, _)) = calendar_events(schedule) {
-        assert!(matches!(events.len(), 1 | 2), "{events:?}");
+        assert_matches!(events.len(), 1 | 2, "{events:?}");
         assert!(events.iter().all(|event| !event.is_empty() && !event.contains(char::is_control)), "{events:?}");
     }
     if let Some((shell_text, input, _)) = command_parts(cmd) {

@@ -21,6 +21,8 @@ pub mod terminal;
 pub mod wait;
 
 pub use mgmt_testkit_needs::needs;
+// Dependencies only for their features: see Cargo.toml.
+use {nix as _, once_cell as _, regex_syntax as _};
 
 /// Whether `MGMT_SLOW=1` asks for the long form of the tests.
 pub fn is_slow_run() -> bool {

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,9 +17,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::proc_folder::ProcFolder;
 use crate::wait::{WAIT_MAX, wait_within};
 
-/// The program under test: `MGMT_BIN`, or the `mgmt` beside the folder of the test program.
+/// The directory where Cargo puts the programs of this profile. Test programs are below its `build` directory.
+pub fn profile_directory() -> PathBuf {
+    let test_program = std::env::current_exe().unwrap();
+    let build = test_program.ancestors().find(|directory| directory.ends_with("build"));
+    build.and_then(Path::parent).expect("the test program is in Cargo's build directory").to_owned()
+}
+
+/// The program under test: `MGMT_BIN`, or the `mgmt` that Cargo built with the test program.
 pub static MGMT: LazyLock<String> = LazyLock::new(|| {
-    let built = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("mgmt");
+    let built = || profile_directory().join("mgmt");
     let path = std::env::var_os("MGMT_BIN").map_or_else(built, Into::into);
     assert!(path.is_file(), "{} does not exist: run `cargo build`, or set MGMT_BIN", path.display());
     std::path::absolute(path).unwrap().into_os_string().into_string().expect("the path is UTF-8")
@@ -130,7 +137,7 @@ fn read_in_thread(mut from: impl Read + Send + 'static) -> Receiver<String> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes).unwrap();
-        sender.send(String::from_utf8_lossy(&bytes).into_owned())
+        sender.send(String::from_utf8_lossy_owned(bytes))
     });
     receiver
 }
@@ -199,7 +206,7 @@ impl TestProcess {
         let mut bytes = vec![0; usize::try_from(log.metadata().unwrap().len()).unwrap()];
         // A plain read would move the position at which the process writes.
         log.read_exact_at(&mut bytes, 0).unwrap();
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     /// How many times the log has this text.

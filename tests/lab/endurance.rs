@@ -2,6 +2,7 @@
 //!
 //! `MGMT_MINUTES=60 MGMT_SLOW=1 cargo test --release --test lab -- endurance` runs for longer.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -93,7 +94,7 @@ fn fill(field: &mut TestMesh) {
     let value = "x".repeat(VALUE_BYTES);
     for number in 0..value_count() {
         let answer = pipe.request(&format!("PUT lab/{number} {value}"));
-        assert!(matches!(answer, KvPipeAnswer::Ok(_)), "{answer:?} to value {number}");
+        assert_matches!(answer, KvPipeAnswer::Ok(_), "{answer:?} to value {number}");
     }
 }
 

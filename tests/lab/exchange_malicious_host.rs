@@ -1,6 +1,7 @@
 //! A malicious member with valid credentials writes harmful exports, and tries to write those of other hosts.
 //! Collecting hosts accept only what their graph allows, no graph fails, and all hosts continue.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
@@ -331,7 +332,7 @@ fn a_host_cannot_export_as_another_nor_fill_the_store() {
     scene.publish_changes(many(0)).unwrap();
     scene.publish_changes(many(500)).unwrap();
     let came = scene.export("junk", "one more", b"x");
-    assert!(matches!(came, Err(CommandError::QuotaExceeded(_))), "{EXPORTS_MAX} exports and one more: {came:?}");
+    assert_matches!(came, Err(CommandError::QuotaExceeded(_)), "{EXPORTS_MAX} exports and one more: {came:?}");
     let big = vec![b'x'; 200_000];
     let larger = |number: usize| (0..5).map(|part| change("junk", &format!("{}", number * 5 + part), &big)).collect();
     let taken = (0..20).take_while(|number| scene.publish_changes(larger(*number)).is_ok()).count();

@@ -5,6 +5,7 @@
 
 mod attacked_mesh;
 
+use std::assert_matches;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -117,7 +118,7 @@ fn invalid_certificates_and_removed_members_are_rejected() {
             let rogue = MaliciousPeer::new(LOOPBACK, Some(credentials), MEMBER_ALPN);
             for _ in 0..100 {
                 let error = rogue.connection_error(at).await;
-                assert!(matches!(error, quinn::ConnectionError::ConnectionClosed(_)), "{what}: {error}");
+                assert_matches!(error, quinn::ConnectionError::ConnectionClosed(_), "{what}: {error}");
             }
         }
     });
@@ -125,7 +126,7 @@ fn invalid_certificates_and_removed_members_are_rejected() {
         let connection = gone.rogue().connected(at).await;
         let mut stream = MaliciousStream::open(&connection, 2).await;
         let answer = send_request(&mut stream, &gone.envelope(&scene.victim_identity), &WireRequest::Status).await;
-        assert!(matches!(answer, WireAnswer::Status(_)), "{answer:?}");
+        assert_matches!(answer, WireAnswer::Status(_));
         (connection, stream)
     });
     let removed = scene.field.admin().run_command(["cluster", "remove", "gone"]);
@@ -159,9 +160,9 @@ fn a_member_without_the_needed_role_is_rejected() {
             for request in leader_requests(before + 1000 + round, unborn.from) {
                 let answer = send_request(&mut stream, &unborn, &request).await;
                 let reason = "the sender is not allowed to be the leader";
-                assert!(matches!(&answer, WireAnswer::Unavailable { why } if why == reason), "{answer:?}");
+                assert_matches!(&answer, WireAnswer::Unavailable { why } if why == reason);
                 let answer = send_request(&mut stream, &agent.envelope(&scene.victim_identity), &request).await;
-                assert!(matches!(&answer, WireAnswer::Mismatch(_)), "without an id: {answer:?}");
+                assert_matches!(&answer, WireAnswer::Mismatch(_), "without an id: {answer:?}");
                 let answer = send_request(&mut stream, &lied, &request).await;
                 assert_eq!(answer, WireAnswer::Mismatch(RequestMismatch::Incarnation), "with the leader's own id");
             }
@@ -304,7 +305,7 @@ fn misused_tokens_are_rejected() {
         );
         for _ in 0..20 {
             let refused = request_join(6, at, &guessed, own(guessed.clone(), "eight")).await;
-            assert!(matches!(refused, Err(RejectionKind::Signature | RejectionKind::Slow)), "{refused:?}");
+            assert_matches!(refused, Err(RejectionKind::Signature | RejectionKind::Slow));
         }
         assert_eq!(
             request_join(6, at, &copied, own(copied.clone(), "nine")).await,

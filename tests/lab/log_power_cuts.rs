@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use mgmt_testkit::process::profile_directory;
 use mgmt_testkit::random::{Random, first_seed};
 use mgmt_testkit::wait::delay_for;
 use rustix::process::{Pid, Signal, kill_process};
@@ -25,8 +26,7 @@ static APPENDER: LazyLock<PathBuf> = LazyLock::new(build_appender);
 
 fn build_appender() -> PathBuf {
     let _setup = SharedSetup::begin();
-    let me = std::env::current_exe().unwrap();
-    let program = me.ancestors().nth(2).unwrap();
+    let program = profile_directory();
     let mut command = Command::new(env!("CARGO"));
     command.current_dir(env!("CARGO_MANIFEST_DIR")).args(["build", "--locked", "--quiet"]);
     command.args(["--example", "appender"]);

@@ -5,7 +5,6 @@
 //! Run them as root: `cargo test --test lab -- --test-threads=200`. A test fails if the machine lacks what it needs.
 //! The number of threads does not set the load, because each test first waits for [`tools::slots`]. `MGMT_SLOW=1`
 //! selects the full form of the tests that have a short one.
-#![expect(clippy::unwrap_used, reason = "only tests use these helpers")]
 #![expect(clippy::disallowed_methods, reason = "real processes use the real clock, and so do tests that wait for them")]
 
 /// Begins every test: fails it if the machine lacks a requirement, and takes its share of the processors until its end.

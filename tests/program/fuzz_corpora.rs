@@ -197,7 +197,7 @@ fn decode_in_child(name: &str, inputs: &[Vec<u8>]) -> Result<(), String> {
     drop(stdin.write_all(&all));
     drop(stdin);
     let output = child.wait_with_output().unwrap();
-    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy_owned(output.stderr)) }
 }
 
 /// A limit on the address space covers all allocated memory, touched or not. Each child has its own limit. Its

@@ -161,8 +161,7 @@ fn a_script_runs_each_ignored_test() {
         let lines: Vec<_> = text.lines().collect();
         for pair in lines.windows(2).filter(|pair| pair[0].trim_start().starts_with("#[ignore")) {
             if path.starts_with("tests/lab/") {
-                let part =
-                    pair[0].strip_prefix("#[ignore = \"long: .ci/release ").and_then(|it| it.strip_suffix("\"]"));
+                let part = pair[0].strip_circumfix("#[ignore = \"long: .ci/release ", "\"]");
                 let is_run = part.is_some_and(|part| release.contains(&format!("run_marked_tests {part}")));
                 assert!(is_run && pair[1].starts_with("fn "), "{path}: no part of .ci/release finds {pair:?}");
             } else {

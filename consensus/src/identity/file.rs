@@ -132,7 +132,7 @@ fn decode_identity(bytes: &[u8]) -> Result<ParsedIdentity, String> {
 
 /// The value in a line, if the line has this key.
 fn value<'a>(line: &'a str, key: &str) -> Result<&'a str, String> {
-    let value = line.strip_prefix(key).and_then(|rest| rest.strip_prefix(" = \"")?.strip_suffix("\"\n"));
+    let value = line.strip_prefix(key).and_then(|rest| rest.strip_circumfix(" = \"", "\"\n"));
     value.ok_or_else(|| format!("the line with {key} is missing or out of order"))
 }
 

@@ -1,5 +1,6 @@
 //! Certificates, keys and tokens: TLS accepts what is issued, and rejects what was changed.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,7 +111,7 @@ fn an_authority_restored_from_its_files_can_sign() {
     let made = after.issue(&claims(PeerRole::Agent), &key.public_key(), NOW_S).unwrap();
     assert_eq!(tls(&[&before], made.der(), &server_name(PeerId(0xbee)), NOW_S), (true, true));
     assert_eq!(after.cluster(), ClusterId(0xc1));
-    assert!(matches!(CertificateAuthority::from_parts(certificate.clone(), key), Err(IssueError::KeyMismatch)));
+    assert_matches!(CertificateAuthority::from_parts(certificate.clone(), key), Err(IssueError::KeyMismatch));
 }
 
 #[test]

@@ -121,7 +121,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let quiet_ms = u64::try_from(LEADER_WARNING_INTERVAL.as_millis()).expect("a minute fits into 64 bits");
         let (now, last_logged) = (self.now_ms() + 1, &self.0.unauthorized_leader_logged_ms);
         let due = |last: u64| (last == 0 || now.saturating_sub(last) >= quiet_ms).then_some(now);
-        match last_logged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due) {
+        match last_logged.try_update(Ordering::Relaxed, Ordering::Relaxed, due) {
             Ok(_) => tracing::warn!(%sender, from, "rejected a leader: its certificate does not allow it to lead"),
             Err(_) => tracing::debug!(%sender, from, "rejected a leader: its certificate does not allow it to lead"),
         }

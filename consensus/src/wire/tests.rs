@@ -1,5 +1,7 @@
 //! Tests for round trips, golden files, and rejected messages.
 
+use std::assert_matches;
+
 use crate::ClusterId;
 use crate::Incarnation;
 use bytes::Bytes;
@@ -194,7 +196,7 @@ fn the_largest_messages_fit() {
 fn messages_above_the_limit_are_refused_by_both_sides() {
     let too_much = |request: &WireRequest| {
         let error = encode_request(&envelope(), request).unwrap_err();
-        assert!(matches!(error, WireError::LimitExceeded { .. }), "{error}");
+        assert_matches!(error, WireError::LimitExceeded { .. });
         // As sent by a member that does not check the limits.
         if let Ok(bytes) = frame::encode_frame(WireFrameKind::Request, &envelope(), request) {
             assert_eq!(decode_request(&bytes), Err(error));
@@ -208,7 +210,7 @@ fn messages_above_the_limit_are_refused_by_both_sides() {
     let host = "h".repeat(254);
     too_much(&WireRequest::ReserveId { peer: crate::PeerId(1), incarnation: Incarnation(1), host, replaces: None });
     let long = WireAnswer::Refused { why: "w".repeat(REASON_BYTES_MAX + 1) };
-    assert!(matches!(encode_answer(&envelope(), &long), Err(WireError::LimitExceeded { .. })));
+    assert_matches!(encode_answer(&envelope(), &long), Err(WireError::LimitExceeded { .. }));
     assert!(encode_answer(&envelope(), &WireAnswer::refused("ü".repeat(REASON_BYTES_MAX))).is_ok());
 }
 

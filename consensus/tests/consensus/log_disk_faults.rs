@@ -1,6 +1,7 @@
 //! A log whose disk fails, is full, is damaged, or belongs to another incarnation. Also checks that deliberate defects
 //! are caught.
 
+use std::assert_matches;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -261,14 +262,14 @@ fn trust_in_the_index_is_detected() {
 fn foreign_files_are_refused_and_not_overwritten() {
     run(1, async {
         let disk = disk(1);
-        assert!(matches!(open(&disk).await, Err(LogOpenError::Missing)));
+        assert_matches!(open(&disk).await, Err(LogOpenError::Missing));
         let log = create(&disk).await;
         append(&log, vec![entry(1, 0, "kept")]).await.unwrap();
         log.stop().await.unwrap();
         let taken = Log::create(disk.clone(), ME, options()).await.unwrap_err();
         assert_eq!(taken.kind(), io::ErrorKind::AlreadyExists);
         let other = Log::open(disk.clone(), Incarnation(8), options()).await.unwrap_err();
-        assert!(matches!(other, LogOpenError::OtherIncarnation(ME)), "{other}");
+        assert_matches!(other, LogOpenError::OtherIncarnation(ME));
         assert_eq!(commands(&open(&disk).await.unwrap()).await, [(0, "kept".to_owned())]);
     });
 }
@@ -280,10 +281,10 @@ fn a_damaged_journal_is_set_aside_and_never_deleted() {
         create(&disk).await.stop().await.unwrap();
         disk.resize("journal/0000", 100);
         let damaged = open(&disk).await.unwrap_err();
-        assert!(matches!(damaged, LogOpenError::Damaged(_)), "{damaged}");
+        assert_matches!(damaged, LogOpenError::Damaged(_));
         assert_eq!(quarantine(&disk).await.unwrap(), "damaged-1");
         assert_eq!(disk.list("damaged-1").unwrap(), ["0000"]);
-        assert!(matches!(open(&disk).await, Err(LogOpenError::Missing)));
+        assert_matches!(open(&disk).await, Err(LogOpenError::Missing));
         create(&disk).await.stop().await.unwrap();
         assert_eq!(quarantine(&disk).await.unwrap(), "damaged-2");
     });

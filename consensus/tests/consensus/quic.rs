@@ -1,5 +1,6 @@
 //! The QUIC transport over real sockets: the common transport suite, and cases that only QUIC has.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
@@ -359,7 +360,7 @@ async fn a_preauth_client_learns_that_the_server_is_busy() {
     };
     let requests = (0..=mgmt_consensus::limits::PREAUTH_PER_HOST_MAX).map(request);
     let first = futures_util::future::select_all(requests).await.0;
-    assert!(matches!(first, Err(PreauthError::Busy(_))), "{first:?}");
+    assert_matches!(first, Err(PreauthError::Busy(_)));
 }
 
 #[tokio::test]
@@ -400,9 +401,9 @@ async fn visits() {
         assert_eq!(visited.chain.last(), Some(&mesh.authority.certificate));
     }
     let error = visit(at, ServerPin::Authority([1; 32]), b"", WAIT_MAX).await.unwrap_err();
-    assert!(matches!(error, PreauthError::Untrusted(..)), "{error}");
+    assert_matches!(error, PreauthError::Untrusted(..));
     let error = visit(at, right, b"begone", WAIT_MAX).await.unwrap_err();
-    assert!(matches!(error, PreauthError::Refused(..)), "{error}");
+    assert_matches!(error, PreauthError::Refused(..));
     // How long a handshake takes depends on the machine. Before its end, the error is that nobody answers.
     let mut deadline = Duration::from_millis(300);
     let error = loop {
@@ -411,13 +412,13 @@ async fn visits() {
             error => break error,
         }
     };
-    assert!(matches!(error, PreauthError::Timeout(..)), "{error}");
+    assert_matches!(error, PreauthError::Timeout(..));
     let nobody = silent();
     let error = visit(nobody.local_addr().unwrap(), right, b"", Duration::from_millis(300)).await.unwrap_err();
-    assert!(matches!(error, PreauthError::NoAnswer(..)), "{error}");
+    assert_matches!(error, PreauthError::NoAnswer(..));
     let large = |_: &[u8; 32]| Bytes::from(vec![0; (64 << 10) + 1]);
     let error = guest.send_preauth_request(at, PreauthProtocol::Join, right, large, WAIT_MAX).await.unwrap_err();
-    assert!(matches!(error, PreauthError::TooLarge(_)), "{error}");
+    assert_matches!(error, PreauthError::TooLarge(_));
     let largest = |_: &[u8; 32]| Bytes::from(vec![0; (64 << 10) - 32]);
     assert_eq!(
         guest.send_preauth_request(at, PreauthProtocol::Join, right, largest, WAIT_MAX).await.unwrap().answer.len(),

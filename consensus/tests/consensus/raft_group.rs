@@ -4,6 +4,7 @@ mod forged_votes;
 mod guards;
 mod pacing;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -424,7 +425,7 @@ fn one_of_three_hosts_can_recover_the_cluster() {
             world.come(2, NEW, true).await.unwrap();
             // A member of the old group does not belong to the new one. It must report that and not join by accident.
             let old = world.come(0, NEW, false).await;
-            assert!(matches!(old, Err(StartupError::OtherCluster(CLUSTER))), "{old:?}");
+            assert_matches!(old, Err(StartupError::OtherCluster(CLUSTER)));
             // With an empty directory it can join.
             for folder in ["journal", "snapshots", ""] {
                 world.hosts[0].disk.wipe(folder);
@@ -442,7 +443,7 @@ fn a_foreign_disk_is_refused() {
     run(async {
         let empty = SimulatedDisk::new(1, 1 << 28);
         let salvage = recover::salvage_state::<SimulatedPlatform, _>(empty, options(), Journal::default()).await;
-        assert!(matches!(salvage, Err(recover::SalvageError::NoIdentity(_))));
+        assert_matches!(salvage.err(), Some(recover::SalvageError::NoIdentity(_)));
     });
 }
 

@@ -1,5 +1,6 @@
 //! A group on the real platform: tokio, files and QUIC. Each host has its own runtime, and is killed by dropping it.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -219,9 +220,9 @@ fn who_may_not_lead_is_not_heard(mesh: &Mesh, hosts: &BTreeMap<usize, Host>) {
     let ask =
         || agent.run(agent.quic.call(leader.quic.local_peer(), Lane::Control, message.clone(), WAIT_MAX)).unwrap();
     let (_, answer) = wire::decode_answer(&ask()).unwrap();
-    assert!(matches!(answer, WireAnswer::Unavailable { .. }), "{answer:?}");
+    assert_matches!(answer, WireAnswer::Unavailable { .. });
     agent.put();
     caller(true);
     let (_, answer) = wire::decode_answer(&ask()).unwrap();
-    assert!(matches!(answer, WireAnswer::Append(_)), "{answer:?}");
+    assert_matches!(answer, WireAnswer::Append(_));
 }

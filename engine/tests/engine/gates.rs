@@ -1,5 +1,6 @@
 //! What the gates of a batch may share.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -67,6 +68,6 @@ async fn no_change_relies_on_an_observation_from_before_its_check() {
     test.wait_for_state(EngineState::Converged).await;
     for resource in resources {
         let ages = resource.ages.lock().unwrap();
-        assert!(matches!(ages[..], [(allowed, since_check)] if allowed <= since_check), "{ages:?}");
+        assert_matches!(ages[..], [(allowed, since_check)] if allowed <= since_check);
     }
 }

@@ -715,7 +715,7 @@ impl FileResource {
     fn undo_refusal(&self, drift: &FileDrift) -> Option<&'static str> {
         let store = self.host.safety.undo.as_ref()?;
         let is_secret = || self.desired.sensitive || store.is_secret(&self.desired.path);
-        let change = LazyCell::new(|| UndoChange::preview(Some(store).filter(|_| !is_secret())));
+        let change = LazyCell::new(|| UndoChange::preview((!is_secret()).then_some(store)));
         let own = drift.replaced_file().filter(|_| drift.repair != FileRepair::Attributes);
         let members = drift.steps.iter().filter_map(|step| match &step.action {
             TreeAction::Copy { replaces, .. } => replaces.as_ref(),

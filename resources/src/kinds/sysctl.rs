@@ -379,6 +379,8 @@ fn earlier_state(path: &std::path::Path, running: String) -> EarlierState {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use mgmt_engine::resource::Cause;
 
     use super::*;
@@ -397,7 +399,7 @@ mod tests {
         assert_eq!(drift.to_string(), "value is 60, wanted 10");
         let applied = sysctl.apply(drift, &ApplyContext::for_cause(Cause::First)).await.unwrap();
         assert_eq!(applied, Applied::changed("set to 10"));
-        assert!(matches!(sysctl.check(&context).await, Ok(CheckResult::Converged)));
+        assert_matches!(sysctl.check(&context).await, Ok(CheckResult::Converged));
         let missing = Sysctl { proc_path: directory.path().join("none"), ..sysctl };
         let fault = missing.check(&context).await.unwrap_err().to_string();
         assert_eq!(fault, "this kernel has no parameter vm.swappiness (is its module loaded?)");

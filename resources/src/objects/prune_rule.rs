@@ -130,7 +130,7 @@ impl From<Remedy> for String {
 
 impl From<String> for Remedy {
     fn from(stored: String) -> Self {
-        if let Some(setting) = stored.strip_prefix(DECLARE_WITH_PREFIX).and_then(|rest| rest.strip_suffix('`')) {
+        if let Some(setting) = stored.strip_circumfix(DECLARE_WITH_PREFIX, '`') {
             return Self::DeclareWith(setting.to_owned());
         }
         if let Some(removed) = stored.strip_prefix(RUN_UNNOTIFIED_PREFIX) {

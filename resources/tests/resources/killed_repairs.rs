@@ -1,6 +1,7 @@
 //! Kills a repair at each of its system calls, and checks what is left: the old version or the new one, complete. After
 //! the next run, no temporary file may be left. Needs strace, which can kill a process at a chosen system call.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::process::ExitStatusExt as _;
@@ -167,7 +168,7 @@ fn converge(scenario: &Scenario, root: &Path) {
             other => drop(other),
         }
         let checked = resource.check(CheckContext::for_cause(Cause::First)).await.unwrap();
-        assert!(matches!(checked, CheckResult::Converged), "{checked:?}");
+        assert_matches!(checked, CheckResult::Converged);
     });
 }
 

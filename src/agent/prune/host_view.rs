@@ -396,7 +396,7 @@ impl HostView for LocalView<'_> {
     fn gives_sudo(&self, rule: &ManagedObject, account: &str) -> bool {
         let text = match (&rule.evidence, rule.file().map(remnants::read_edited)) {
             (Evidence::Line(_), _) => rule.removal.as_deref().map_or_else(String::new, texts_of),
-            (_, Some(Ok(Some(text)))) => String::from_utf8_lossy(&text).into_owned(),
+            (_, Some(Ok(Some(text)))) => String::from_utf8_lossy_owned(text),
             (_, unread) => return matches!(unread, Some(Err(_))),
         };
         let accounts = &self.host.accounts;

@@ -405,7 +405,7 @@ impl Pruner {
             open.note(&seen.sightings)?;
             let (changed, ledger) = (open.load_for(run, objects)?, &mut open.ledger);
             let decision = Decision::make(ledger, view, run, changed);
-            set_shortcut(ledger, decision.graph, Some(hash).filter(|_| !decision.is_name_taken));
+            set_shortcut(ledger, decision.graph, (!decision.is_name_taken).then_some(hash));
             Ok((decision, objects_to_watch(ledger, view, objects, &begun)))
         })?;
         (seen.watched, seen.sightings) = (watched, Vec::new());

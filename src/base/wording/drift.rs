@@ -175,12 +175,14 @@ impl fmt::Display for RecordedDrift {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn released_sentences_keep_their_meaning() {
         assert_eq!(RecordedDrift::from("has failed, wanted running"), RecordedDrift::ServiceFailed);
-        assert!(matches!(RecordedDrift::from("it is no longer declared"), RecordedDrift::Undeclared { .. }));
+        assert_matches!(RecordedDrift::from("it is no longer declared"), RecordedDrift::Undeclared { .. });
         let warning = RecordedDrift::from("reported only: is overridden");
         assert_eq!(warning.describe_planned(), "reported only: is overridden");
     }

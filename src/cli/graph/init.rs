@@ -95,6 +95,8 @@ fn shell_quoted(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::cli::args;
 
@@ -144,7 +146,7 @@ mod tests {
     #[test]
     fn the_graph_is_a_document() {
         let document = mgmt_site::document::parse(GRAPH.as_bytes()).expect("it parses");
-        assert!(matches!(document.root().value(), mgmt_site::document::YamlValue::Map(_)));
+        assert_matches!(document.root().value(), mgmt_site::document::YamlValue::Map(_));
     }
 
     #[test]

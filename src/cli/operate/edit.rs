@@ -136,7 +136,7 @@ fn edit_draft(
     }
     let store = UndoStore::in_directory(&host.directory);
     store.set_limits(RetentionLimits::load(&host.directory).undo);
-    let change = UndoChange::begin(Some(&store).filter(|_| resources.iter().all(|resource| !resource.sensitive)));
+    let change = UndoChange::begin(resources.iter().all(|resource| !resource.sensitive).then_some(&store));
     let install = || {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         fsync(openat(file.directory(), &name, flags, Mode::empty())?)?;

@@ -237,7 +237,7 @@ fn restore(
     let secret_edits = UndoStore::for_secret_edits(&host.directory);
     let has_secret = chosen.iter().any(|version| secret_edits.contains(version));
     let is_sensitive = has_secret || resources.iter().any(|resource| resource.sensitive);
-    let room = UndoChange::preview(Some(store).filter(|_| !is_sensitive));
+    let room = UndoChange::preview((!is_sensitive).then_some(store));
     for version in chosen {
         let refusal = version.path.symlink_metadata().ok().and_then(|present| room.refusal(present.len()));
         let loss = refusal.map(|why| format!("; the current version cannot be saved: {why}")).unwrap_or_default();
@@ -265,7 +265,8 @@ fn restore(
     )?;
     host.record_pause(&pause)?;
     wait_for_repairs(host, &resources)?;
-    let (change, mut restored) = (UndoChange::begin(Some(store).filter(|_| !is_sensitive)), 0);
+    let change = UndoChange::begin((!is_sensitive).then_some(store));
+    let mut restored = 0;
     for version in chosen {
         let is_in_place = resources.iter().any(|resource| resource.in_place && resource.paths.contains(&version.path));
         match if is_in_place { version.restore_in_place(&change) } else { version.restore(&change) } {

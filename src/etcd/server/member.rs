@@ -149,7 +149,7 @@ impl RaftFacts for Arc<Node> {
     }
 
     fn leader(&self) -> Option<u64> {
-        let status = Some(self.replica.status()).filter(|_| self.replica.time_without_leader() < LEADER_SILENCE_MAX)?;
+        let status = (self.replica.time_without_leader() < LEADER_SILENCE_MAX).then(|| self.replica.status())?;
         status.members().find(|(id, _)| Some(*id) == status.leader).map(|(_, member)| short_id(member.peer.0))
     }
 

@@ -67,7 +67,7 @@ pub fn restart(
     })?;
     let (old, author) = session.version(number)?;
     check_no_host_is_ahead(&session, &old)?;
-    let service = service.strip_prefix("svc[").and_then(|name| name.strip_suffix(']')).unwrap_or(service);
+    let service = service.strip_circumfix("svc[", ']').unwrap_or(service);
     let mut draft = draft_of(&session, &old)?;
     draft.message = format!("restart {service}");
     draft.policy.failures = 0;

@@ -77,7 +77,7 @@ impl SigningKey {
         let derive = || Command::new("ssh-keygen").arg("-yf").arg(&path).stderr(Stdio::inherit()).output();
         let line = match private.as_ref().map(PrivateKeyFile::public_line).ok_or_else(derive) {
             Ok(line) => line,
-            Err(Ok(output)) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),
+            Err(Ok(output)) if output.status.success() => String::from_utf8_lossy_owned(output.stdout),
             Err(_) => return Err(refusal(&is_no_key)),
         };
         let (key, comment) = OperatorKey::parse(line.trim()).map_err(|why| refusal(&why))?;

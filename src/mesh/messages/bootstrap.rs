@@ -255,6 +255,8 @@ impl BootstrapHost {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn request(host: &str) -> BootstrapRequest {
@@ -288,10 +290,10 @@ mod tests {
         let read = |request: &BootstrapRequest| {
             open_request(&secret, &[1; 32], &seal(&secret, ConnectionSide::Client, &[1; 32], request).unwrap())
         };
-        assert!(matches!(read(&request("../a")), Err(SealError::Invalid(_))));
+        assert_matches!(read(&request("../a")), Err(SealError::Invalid(_)));
         let too_many = BootstrapRequest { seen: vec![request("a").seen[0].clone(); KNOWN_MAX + 1], ..request("a") };
-        assert!(matches!(read(&too_many), Err(SealError::Invalid(_))));
-        assert!(matches!(open_request(&secret, &[1; 32], b"{}"), Err(SealError::Message(_))));
+        assert_matches!(read(&too_many), Err(SealError::Invalid(_)));
+        assert_matches!(open_request(&secret, &[1; 32], b"{}"), Err(SealError::Message(_)));
         let long = "x".repeat(crate::messages::MESSAGE_BYTES_MAX);
         assert!(seal(&secret, ConnectionSide::Server, &[1; 32], &BootstrapAnswer::Refused { why: long }).is_err());
     }

@@ -78,7 +78,7 @@ impl SingleHostLog {
     }
 
     fn find_leader(&self) -> Result<(), AttemptError> {
-        let left = self.0.requests_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let left = self.0.requests_left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         left.map(drop).map_err(|_| AttemptError::NoLeader)
     }
 }

@@ -236,13 +236,13 @@ impl Claims {
         }
         let edited = relations.edited_file.as_ref().map(|file| self.real_paths.of_entry(&file.path));
         let path = owned.or(edited).filter(|_| !relations.removes_path())?;
-        std::iter::successors(Some(&*path), |it| Some(split_path(it).0).filter(|_| it.as_os_str().len() > 1))
-            .skip(1)
-            .find_map(|directory| {
+        std::iter::successors(Some(&*path), |it| (it.as_os_str().len() > 1).then(|| split_path(it).0)).skip(1).find_map(
+            |directory| {
                 let (owner, other) = self.paths.get(directory.as_os_str())?;
                 let leaves_no_room = other.decides_contents() || other.replaces_directory;
                 leaves_no_room.then(|| format!("{} manages all of {}", self.owners[*owner], directory.display()))
-            })
+            },
+        )
     }
 
     fn owner_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {

@@ -162,7 +162,7 @@ pub fn boolean(node: YamlNode<'_>) -> Result<bool, ValueError> {
 pub fn count(node: YamlNode<'_>) -> Result<u64, ValueError> {
     const WANTED: &str = "a whole number, not below 0";
     let scalar = scalar(node, WANTED)?;
-    Some(scalar.text).filter(|_| scalar.plain).and_then(parse_whole).ok_or_else(|| ValueError::expected(node, WANTED))
+    scalar.plain.then_some(scalar.text).and_then(parse_whole).ok_or_else(|| ValueError::expected(node, WANTED))
 }
 
 fn parse_whole(text: &str) -> Option<u64> {

@@ -46,6 +46,15 @@ fn scalars_keep_their_text() {
     check("--- \na: !foo b\n...\n", expect!["{a: b}"]);
 }
 
+/// Sites may rely on these, although YAML 1.2 forbids them or reads them differently.
+#[test]
+fn lenient_syntax_keeps_its_meaning() {
+    check("a: |\n  \x1b[1mbold\n", expect![[r#"{a: "\u{1b}[1mbold\n"}"#]]);
+    check("a: {version: >=1.2}", expect!["{a: {version: >=1.2}}"]);
+    check("a:\n  - 'one\n  two'\n", expect![[r#"{a: ["one two"]}"#]]);
+    check("a: |\n  x\n  ", expect![[r#"{a: "x\n\n"}"#]]);
+}
+
 #[test]
 fn locations_start_at_one() {
     let document = parse("---\na: b\nlist:\n- x: 'é' # é\n".as_bytes()).expect("a document");

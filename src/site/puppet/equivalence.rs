@@ -108,5 +108,5 @@ pub(super) fn entry_type(path: impl AsRef<Path>) -> Option<FileType> {
 pub(super) fn read_text(path: impl AsRef<Path>) -> Option<String> {
     const BYTES_MAX: u64 = 64 << 20;
     path.as_ref().metadata().ok().filter(|file| file.is_file() && file.len() <= BYTES_MAX)?;
-    std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    std::fs::read(path).ok().map(String::from_utf8_lossy_owned)
 }

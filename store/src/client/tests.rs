@@ -3,6 +3,7 @@
 mod exports;
 mod fake;
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -177,7 +178,7 @@ async fn a_holder_that_does_not_renew_its_lease_loses_its_lock_and_keys() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert!(next.await.unwrap().unwrap() > held.fence());
     let working = held.run_while_held(tokio::time::sleep(MINUTE)).await;
-    assert!(matches!(working, Err(LockLost::LeaseEnded | LockLost::NotRenewed)));
+    assert_matches!(working, Err(LockLost::LeaseEnded | LockLost::NotRenewed));
     assert_eq!(one.get(&key("k/mine"), ReadConsistency::Linearizable(MINUTE)).await.unwrap().value, None);
 }
 

@@ -187,7 +187,7 @@ struct WatchPermit(Arc<AtomicUsize>);
 impl WatchPermit {
     fn try_acquire(open_count: &Arc<AtomicUsize>) -> Option<Self> {
         let next_count = |count| (count < WATCHES_MAX).then_some(count + 1);
-        open_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next_count).ok()?;
+        open_count.try_update(Ordering::Relaxed, Ordering::Relaxed, next_count).ok()?;
         Some(Self(open_count.clone()))
     }
 }

@@ -160,6 +160,8 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for BoundedLis
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -176,7 +178,7 @@ mod tests {
         }
         assert_eq!(open_frame(StoreFrameKind::Lock, 1, &frame), Err(MALFORMED), "another kind");
         let newer = encode_frame(StoreFrameKind::Number, 2, &7u64);
-        assert!(matches!(open_frame(StoreFrameKind::Number, 1, &newer), Err(DecodeError::Unknown(_))));
+        assert_matches!(open_frame(StoreFrameKind::Number, 1, &newer), Err(DecodeError::Unknown(_)));
     }
 
     #[test]

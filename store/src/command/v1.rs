@@ -460,6 +460,8 @@ fn to_prefix(text: &str) -> Result<Prefix, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::command::deploy_batch::DeployBatch;
 
@@ -472,7 +474,7 @@ mod tests {
         let frame = |body: &[u8]| {
             encode_frame(StoreFrameKind::Request, VERSION, &RequestV1 { ticket: None, body: BorrowedBytes(body) })
         };
-        assert!(matches!(decode_request(&frame(&BODIES.to_le_bytes())), Err(DecodeError::Unknown(_))));
+        assert_matches!(decode_request(&frame(&BODIES.to_le_bytes())), Err(DecodeError::Unknown(_)));
         assert_eq!(decode_request(&frame(&(BODIES - 1).to_le_bytes())), Err(MALFORMED));
         assert_eq!(decode_request(&frame(&[0, 0])), Err(MALFORMED));
     }

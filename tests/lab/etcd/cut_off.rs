@@ -1,5 +1,7 @@
 //! What the holder of a lease or a watch is told when its host loses the mesh.
 
+use std::assert_matches;
+
 use mgmt_etcd::messages::{StatusResponse, WatchResponse};
 use mgmt_testkit::grpc::GrpcError;
 use mgmt_testkit::wait::wait_until;
@@ -23,7 +25,7 @@ fn cut_off_and_heal(network: &LabNetwork, host: usize) {
     network.partition(&[&[host], &others]);
     let expect_unavailable = |lease| {
         let answer = Endpoint::connect(network, host).unwrap().keep_alive(lease);
-        assert!(matches!(answer, Err(GrpcError::Status(UNAVAILABLE, _))), "host {host}: {answer:?}");
+        assert_matches!(answer, Err(GrpcError::Status(UNAVAILABLE, _)), "host {host}: {answer:?}");
     };
     let unknown = std::thread::scope(|scope| {
         // At once, while a leader may still believe that it leads.

@@ -1,5 +1,6 @@
 //! A watch on each of many hosts, and the times at which numbered writes arrive there.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::sync::mpsc::{self, Receiver};
@@ -49,7 +50,7 @@ impl FleetWatchers {
     pub(super) fn write(&mut self) {
         self.sent.push(Instant::now());
         let answer = self.writer.request(&format!("PUT lab/tick {}", self.sent.len()));
-        assert!(matches!(answer, KvPipeAnswer::Ok(_)), "{answer:?}");
+        assert_matches!(answer, KvPipeAnswer::Ok(_));
     }
 
     /// Waits until each host has reported each write once and in order. Returns the longest delay since the last call.

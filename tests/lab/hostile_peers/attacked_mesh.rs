@@ -1,5 +1,7 @@
 //! A mesh with a member that is attacked, an honest client beside, and the credentials of an attacker.
 
+use std::assert_matches;
+
 use super::*;
 
 /// A mesh of three hosts, the host that is attacked, and its memory before the attacks.
@@ -119,7 +121,7 @@ impl HonestClient {
             while !stopped.load(Ordering::Relaxed) || writes == 0 {
                 let start = Instant::now();
                 let answer = pipe.request(&format!("PUT lab/honest v{writes}"));
-                assert!(matches!(answer, Told::Ok(_)), "{answer:?}");
+                assert_matches!(answer, Told::Ok(_));
                 (writes, slowest) = (writes + 1, slowest.max(start.elapsed()));
                 delay_for(Duration::from_millis(20));
             }

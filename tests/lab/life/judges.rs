@@ -38,7 +38,7 @@ impl FleetJudges<'_> {
         let mut complaints = Vec::new();
         let mut compare = |place: String, numbers: &[u64], prefix: &str, answer: &str| {
             let words = Vec::from_iter(answer.split(['\n', '|']));
-            let found = BTreeMap::from_iter(words.chunks_exact(2).map(|pair| (pair[0], pair[1])));
+            let found = BTreeMap::from_iter(words.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])));
             let is_lost = |number: &&u64| found.get(&*format!("{prefix}{number}")) != Some(&&*payload(**number));
             complaints.extend(numbers.iter().find(is_lost).map(|number| format!("{place} {number} is lost")));
         };

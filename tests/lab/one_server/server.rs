@@ -90,7 +90,7 @@ impl Server {
                 cp ops home/.ssh/id_ed25519; cp ops.pub home/.ssh/id_ed25519.pub
                 echo '#!/bin/sh' >bin/ssh; chmod +x bin/ssh
                 echo "exec $(command -v ssh) -F none -i $PWD/ops -l ops -o HostName={address} {options}" '"$@"' >>bin/ssh"#,
-                mgmt = &*MGMT,
+                mgmt = *MGMT,
                 site = self.host.path(SITE).display(),
             ),
         );

@@ -97,7 +97,6 @@ impl LocalFleet {
 }
 
 impl Drop for LocalFleet {
-    #[expect(clippy::print_stderr, reason = "the logs explain a failed test")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.hosts.0.values().for_each(|host| eprintln!("== {}\n{}", host.host(), host.log_tail()));

@@ -1,5 +1,6 @@
 //! Who may use the API, and its settings.
 
+use std::assert_matches;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
@@ -124,7 +125,7 @@ fn a_user_has_only_its_prefixes() {
 
     let [(mut kept, _), (mut lost, _)] = [&mut writer, &mut reader].map(|client| watch(client, "app/a"));
     host.replace("agent.d/reader.yaml", "etcd: {users: {2: {read: shared/}}}");
-    assert!(matches!(lost.receive::<WatchResponse>(), Err(GrpcError::Transport(_))));
+    assert_matches!(lost.receive::<WatchResponse>(), Err(GrpcError::Transport(_)));
     host.ok("kv put app/a new");
     assert_eq!(kept.receive::<WatchResponse>().unwrap().events.len(), 1);
     assert_eq!(outcome(&mut connect_as(2, &address), "KV/Range", &range("app/a", "")), DENIED);
@@ -193,7 +194,7 @@ fn the_port_and_its_thread_exist_only_while_the_setting_does() {
     assert!(has_thread());
     let (mut call, _) = watch(&mut GrpcClient::connect(&address).unwrap(), "a");
     host.replace("agent.yaml", "noop: false");
-    assert!(matches!(call.receive::<WatchResponse>(), Err(GrpcError::Status(14, _) | GrpcError::Transport(_))));
+    assert_matches!(call.receive::<WatchResponse>(), Err(GrpcError::Status(14, _) | GrpcError::Transport(_)));
     agent.wait_until("the thread and the port are gone", || !has_thread() && TcpStream::connect(&address).is_err());
     host.ok("kv put mesh stays");
     agent.wait_until("the status does not name it", || !host.ok("status").contains("etcd"));

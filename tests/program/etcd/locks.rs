@@ -1,5 +1,6 @@
 //! The Lock service, over gRPC and JSON.
 
+use std::assert_matches;
 use std::io::Write as _;
 use std::net::TcpStream;
 
@@ -172,7 +173,7 @@ fn locking_and_unlocking_need_write_permission() {
     let [mut writer, mut reader] = [1, 2].map(|uid| LockClient(connect_as(uid, &address)));
     let held = writer.lock();
     assert_has(&error_of(reader.request(writer.grant(900))), &["permission denied"]);
-    assert!(matches!(reader.unlock(&held), Err(GrpcError::Status(7, _))));
+    assert_matches!(reader.unlock(&held), Err(GrpcError::Status(7, _)));
     assert_eq!(writer.unlock(&held), Ok(()));
 }
 

@@ -119,7 +119,7 @@ fn defined_by_macro(words: &[Word<'_>]) -> Vec<String> {
 
 fn read_path(words: &[Word<'_>]) -> Path {
     let mut segments = vec![words[0].text.to_owned()];
-    for pair in words[1..].chunks_exact(2) {
+    for pair in words[1..].as_chunks::<2>().0 {
         if pair[0].text != "::" || !is_name(pair[1].text) {
             break;
         }

@@ -97,7 +97,7 @@ fn a_failed_sync_drops_the_pages_and_the_next_one_succeeds() {
             assert_eq!(content(&disk.reopen(), "journal/0"), [b'a'; 4096], "nothing reached the medium");
         });
     }
-    assert_eq!(seen, [b'a', b'b'].into(), "some data stays readable until the crash");
+    assert_eq!(seen, (*b"ab").into(), "some data stays readable until the crash");
 }
 
 #[test]

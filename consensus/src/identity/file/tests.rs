@@ -1,5 +1,6 @@
 //! The identity file after truncation, flipped bits and interrupted writes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
@@ -56,14 +57,14 @@ fn identities_survive_a_round_trip() {
 fn a_truncated_file_is_damaged() {
     let text = render(&identity());
     for length in 0..text.len() {
-        assert!(matches!(parse(&text.as_bytes()[..length]).unwrap(), IdentityFile::Damaged(_)), "cut to {length}");
+        assert_matches!(parse(&text.as_bytes()[..length]).unwrap(), IdentityFile::Damaged(_), "cut to {length}");
         // The same, for a file that keeps its length and ends in zeros.
         let mut torn = text.clone().into_bytes();
         torn[length..].fill(0);
-        assert!(matches!(parse(&torn).unwrap(), IdentityFile::Damaged(_)), "zeros from {length}");
+        assert_matches!(parse(&torn).unwrap(), IdentityFile::Damaged(_), "zeros from {length}");
     }
-    assert!(matches!(parse(format!("{text}\n").as_bytes()).unwrap(), IdentityFile::Damaged(_)));
-    assert!(matches!(parse(&vec![b'a'; 5000]).unwrap(), IdentityFile::Damaged(_)));
+    assert_matches!(parse(format!("{text}\n").as_bytes()).unwrap(), IdentityFile::Damaged(_));
+    assert_matches!(parse(&vec![b'a'; 5000]).unwrap(), IdentityFile::Damaged(_));
 }
 
 #[test]
@@ -72,7 +73,7 @@ fn a_file_with_a_flipped_bit_is_damaged() {
     for bit in 0..text.len() * 8 {
         let mut flipped = text.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert!(matches!(parse(&flipped), Ok(IdentityFile::Damaged(_))), "bit {bit}");
+        assert_matches!(parse(&flipped), Ok(IdentityFile::Damaged(_)), "bit {bit}");
     }
 }
 
@@ -103,7 +104,7 @@ fn a_correct_checksum_alone_is_not_enough() {
         ("host = ", "host  = "),
     ] {
         let wrong = crc(&body.replacen(from, to, 1));
-        assert!(matches!(parse(wrong.as_bytes()), Ok(IdentityFile::Damaged(_))), "{to}");
+        assert_matches!(parse(wrong.as_bytes()), Ok(IdentityFile::Damaged(_)), "{to}");
     }
 }
 

@@ -4,18 +4,19 @@
 //! subscribes to no signals. Subscribers notice a broken connection when their own stream ends, and then ask for a new
 //! connection. It must not know which messages are sent.
 
+use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use zbus::Connection;
 use zbus::connection::Builder;
+use zbus::{Connection, DBusError as _};
 
 use mgmt_engine::resource::Fault;
 
 /// Incoming messages that may wait for a slow reader before the connection stops reading. A reload of systemd sends two
 /// messages for each loaded unit at once.
-const QUEUED_MESSAGES_MAX: usize = 4_096;
+const QUEUED_MESSAGES_MAX: NonZero<usize> = NonZero::new(4_096).expect("it is not zero");
 /// Time limit for a method call. Starting a daemon on demand takes up to 25 s; one that needs longer than this hangs.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -53,8 +54,7 @@ impl Bus {
         if let Some(connection) = cached.as_ref().filter(|connection| !connection.is_closed()) {
             return Ok(connection.clone());
         }
-        let connection = self.builder().map_err(|error| self.connect_fault(&error))?;
-        let connection = connection.max_queued(QUEUED_MESSAGES_MAX).method_timeout(CALL_TIMEOUT).build().await;
+        let connection = self.builder().max_queued(QUEUED_MESSAGES_MAX).method_timeout(CALL_TIMEOUT).build().await;
         let connection = connection.map_err(|error| self.connect_fault(&error))?;
         *cached = Some(connection.clone());
         Ok(connection)
@@ -78,7 +78,7 @@ impl Bus {
         }
     }
 
-    fn builder(&self) -> zbus::Result<Builder<'static>> {
+    fn builder(&self) -> Builder<'static> {
         match &self.address {
             BusAddress::System => Builder::system(),
             BusAddress::Session => Builder::session(),
@@ -99,18 +99,47 @@ impl Bus {
 /// The text of a D-Bus error as its sender wrote it; the name of the error only if there is no text.
 #[must_use]
 pub fn error_text(error: &zbus::Error) -> String {
-    match error {
-        zbus::Error::MethodError(name, None, _) => name.to_string(),
-        zbus::Error::MethodError(_, Some(message), _) => message.trim_end_matches('.').to_owned(),
-        other => other.to_string(),
+    match error_reply(error) {
+        Some((name, "")) => name,
+        Some((_, text)) => text.trim_end_matches('.').to_owned(),
+        None => error.to_string(),
     }
 }
 
 /// The name of an error that the other side sent, such as `org.freedesktop.systemd1.NoSuchUnit`.
 #[must_use]
-pub fn error_name(error: &zbus::Error) -> Option<&str> {
+pub fn error_name(error: &zbus::Error) -> Option<String> {
+    error_reply(error).map(|(name, _)| name)
+}
+
+/// The name and text of an error that the other side sent. zbus has a separate variant for the names that D-Bus defines.
+fn error_reply(error: &zbus::Error) -> Option<(String, &str)> {
     match error {
-        zbus::Error::MethodError(name, ..) => Some(name.as_str()),
+        zbus::Error::MethodError(name, text, _) => Some((name.to_string(), text.as_deref().unwrap_or_default())),
+        zbus::Error::FDO(error) => Some((error.name().to_string(), error.description().unwrap_or_default())),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zbus::Message;
+
+    use super::*;
+
+    fn received_error(name: &str, text: &str) -> zbus::Error {
+        let call = Message::method_call("/", "Call").build(&()).unwrap();
+        Message::error(&call.header(), name).build(&text).unwrap().into()
+    }
+
+    #[test]
+    fn standard_and_other_errors_keep_their_name_and_text() {
+        for name in ["org.freedesktop.DBus.Error.FileNotFound", "org.freedesktop.systemd1.NoSuchUnit"] {
+            let error = received_error(name, "It is missing.");
+            assert_eq!(error_name(&error).as_deref(), Some(name));
+            assert_eq!(error_text(&error), "It is missing");
+            assert_eq!(error_text(&received_error(name, "")), name);
+        }
+        assert_eq!(error_name(&zbus::Error::InvalidReply), None);
     }
 }

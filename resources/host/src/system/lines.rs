@@ -13,7 +13,8 @@ use std::ops::Range;
 /// splitting them into lines.
 pub fn without_common_lines<'a>(one: &'a [u8], other: &'a [u8]) -> (&'a [u8], &'a [u8]) {
     const STEP: usize = 64;
-    let same = one.chunks_exact(STEP).zip(other.chunks_exact(STEP)).take_while(|(a, b)| a == b).count() * STEP;
+    let same =
+        one.as_chunks::<STEP>().0.iter().zip(other.as_chunks::<STEP>().0).take_while(|(a, b)| a == b).count() * STEP;
     let start = memchr::memrchr(b'\n', &one[..same]).map_or(0, |at| at + 1);
     let (one, other) = (&one[start..], &other[start..]);
     let same = one.rchunks_exact(STEP).zip(other.rchunks_exact(STEP)).take_while(|(a, b)| a == b).count() * STEP;

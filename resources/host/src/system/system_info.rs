@@ -97,7 +97,7 @@ impl HostRoot<'_> {
     /// The text of a file, if the file can be read.
     #[must_use]
     pub fn text(&self, name: &str) -> Option<String> {
-        fs::read(self.path(name)).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        fs::read(self.path(name)).ok().map(String::from_utf8_lossy_owned)
     }
 
     /// The text of a file without surrounding white space; `None` if it is empty.
@@ -145,7 +145,7 @@ fn parse_os_release(text: &str) -> OsRelease {
 /// Removes the quotes from the value of a shell assignment.
 fn unquote(text: &str) -> String {
     let text = text.trim();
-    let inner = |quote: char| text.strip_prefix(quote).and_then(|text| text.strip_suffix(quote));
+    let inner = |quote: char| text.strip_circumfix(quote, quote);
     if let Some(text) = inner('\'') {
         return text.to_owned();
     }

@@ -342,6 +342,8 @@ pub fn format_status(status: ExitStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -397,8 +399,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_error_tells_whether_the_program_was_started() {
-        assert!(matches!(Tool::new("no-such-tool").attempt().await, Err(RunError::NotStarted(_))));
-        assert!(matches!(shell("\0").attempt().await, Err(RunError::NotStarted(_))));
+        assert_matches!(Tool::new("no-such-tool").attempt().await, Err(RunError::NotStarted(_)));
+        assert_matches!(shell("\0").attempt().await, Err(RunError::NotStarted(_)));
         let flood = Tool::new("yes").whole_output().attempt().await.unwrap_err();
         assert_eq!(flood, RunError::Failed(Fault::new("yes printed more than 128 MiB")));
     }

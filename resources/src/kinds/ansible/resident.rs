@@ -232,7 +232,7 @@ impl PythonProcess {
         if matches!(answer, Some(PythonMessage::Ready)) {
             return Ok(process);
         }
-        let text = read.map_or_else(|error| error.to_string(), |_| String::from_utf8_lossy(&text).into_owned());
+        let text = read.map_or_else(|error| error.to_string(), |_| String::from_utf8_lossy_owned(text));
         let reason = text.lines().last().unwrap_or("the process exited");
         Err(Fault::missing(format!("{} cannot load Ansible: {reason}", python.display())))
     }

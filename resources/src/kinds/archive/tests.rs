@@ -84,8 +84,9 @@ fn gzipped(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Compresses with a program of this machine.
-fn packed_by(program: &str, bytes: &[u8]) -> Vec<u8> {
-    let mut child = std::process::Command::new(program)
+fn packed_by(command: &[&str], bytes: &[u8]) -> Vec<u8> {
+    let mut child = std::process::Command::new(command[0])
+        .args(&command[1..])
         .arg("-c")
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::piped())
@@ -296,16 +297,22 @@ async fn is_read_only_if_whole(packed: &[u8]) {
 #[mgmt_testkit::needs("xz")]
 #[tokio::test]
 async fn the_output_of_xz_is_read() {
-    is_read_only_if_whole(&packed_by("xz", &sample_tar())).await;
+    is_read_only_if_whole(&packed_by(&["xz"], &sample_tar())).await;
 }
 
 #[mgmt_testkit::needs("zstd")]
 #[tokio::test]
 async fn the_output_of_zstd_is_read_also_after_a_skippable_frame() {
-    let packed = packed_by("zstd", &sample_tar());
+    let packed = packed_by(&["zstd"], &sample_tar());
     is_read_only_if_whole(&packed).await;
     let skippable = [0x50, 0x2a, 0x4d, 0x18, 4, 0, 0, 0, 1, 2, 3, 4];
     is_read_only_if_whole(&[&skippable[..], &packed].concat()).await;
+}
+
+#[mgmt_testkit::needs("zstd")]
+#[tokio::test]
+async fn a_small_zstd_frame_may_declare_a_huge_window() {
+    is_read_only_if_whole(&packed_by(&["zstd", "--long=31"], &sample_tar())).await;
 }
 
 #[tokio::test]

@@ -62,7 +62,7 @@ pub(crate) fn read_unit_file(path: &Path) -> String {
     {
         return String::new();
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 #[cfg(test)]

@@ -163,7 +163,7 @@ impl<'a> TempFile<'a> {
         let mut passed_on = Ok(());
         // Keeping the version for undo takes long enough for another program to write.
         let replace = || {
-            basis.is_still_at(entry).then_some(()).ok_or(None)?;
+            basis.is_still_at(entry).ok_or(None)?;
             self.rename(entry, false).map_err(Some)?;
             passed_on = self.file.as_ref().map_or(Ok(()), |file| basis.pass_on_appended(file));
             Ok(())

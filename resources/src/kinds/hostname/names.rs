@@ -77,10 +77,10 @@ impl HostnameKind {
 
 /// Removes quotes and escapes as a shell would.
 fn unquote(text: &str) -> String {
-    if let Some(inner) = text.strip_prefix('\'').and_then(|text| text.strip_suffix('\'')) {
+    if let Some(inner) = text.strip_circumfix('\'', '\'') {
         return inner.to_owned();
     }
-    let inner = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
+    let inner = text.strip_circumfix('"', '"').unwrap_or(text);
     let (mut out, mut escaped) = (String::new(), false);
     for c in inner.chars() {
         escaped = c == '\\' && !escaped;

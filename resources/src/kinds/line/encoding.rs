@@ -46,14 +46,10 @@ impl TextEncoding {
         let decoded = match self.utf16 {
             None => Cow::Borrowed(text),
             Some(order) => {
-                let units = text.chunks(2).map(|unit| match (order, unit) {
-                    (ByteOrder::Little, [low, high]) | (ByteOrder::Big, [high, low]) => {
-                        u16::from_be_bytes([*high, *low])
-                    }
-                    // Half a unit at the end becomes half a character, which is invalid.
-                    _ => 0xd800,
-                });
-                let text: Result<String, _> = char::decode_utf16(units).collect();
+                let text = match order {
+                    ByteOrder::Little => String::from_utf16le(text),
+                    ByteOrder::Big => String::from_utf16be(text),
+                };
                 let text = text.ok().filter(|text| !text.contains('\0'));
                 Cow::Owned(
                     text.ok_or_else(|| Fault::new("it looks like UTF-16, but is not valid UTF-16"))?.into_bytes(),
@@ -88,9 +84,10 @@ impl TextEncoding {
 /// Recognises UTF-16 without a mark: in most units one byte is zero, and it is almost always the same one.
 fn utf16_without_mark(text: &[u8]) -> Option<ByteOrder> {
     let sample = &text[..text.len().min(SAMPLE_BYTES)];
-    let units = sample.chunks_exact(2);
-    let (count, zeros) = (units.len(), |index: usize| units.clone().filter(|unit| unit[index] == 0).count());
-    let (first, last) = (zeros(0), zeros(1));
+    let (units, _) = sample.as_chunks::<2>();
+    let count = units.len();
+    let first = units.iter().filter(|[first, _]| *first == 0).count();
+    let last = units.iter().filter(|[_, last]| *last == 0).count();
     match first.min(last) * 10 <= count && first.max(last) * 2 > count {
         true if last > first => Some(ByteOrder::Little),
         true => Some(ByteOrder::Big),

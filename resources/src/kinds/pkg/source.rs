@@ -496,7 +496,7 @@ impl PkgSource {
     fn verified(&self) -> Result<Option<String>, Fault> {
         let record = self.host.saved_state.get(INFO.name, &self.source.name);
         let record = record.map_err(|error| Fault::new(format!("cannot read the saved state: {error}")))?;
-        Ok(record.map(|record| String::from_utf8_lossy(&record).into_owned()))
+        Ok(record.map(String::from_utf8_lossy_owned))
     }
 
     fn wanted_key(&self, others: &ArrangedSources) -> Result<WantedFile, Fault> {

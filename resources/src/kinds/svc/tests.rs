@@ -1,5 +1,7 @@
 //! Tests of the decisions of the `svc` kind. Its actions are tested with a real systemd in `tests/lab/services.rs`.
 
+use std::assert_matches;
+
 use mgmt_host::system::systemd::{ActiveState, LoadState};
 
 use super::*;
@@ -194,11 +196,11 @@ fn enabling_without_effect_is_not_tried_again() {
     let host = host();
     let svc = svc(&host, "u", &[("startup", "enabled")]).unwrap();
     let unit = SystemdUnit { file_state: "indirect".into(), ..unit() };
-    assert!(matches!(svc.decide(&unit), Ok(UnitDecision::Drifted(_))));
+    assert_matches!(svc.decide(&unit), Ok(UnitDecision::Drifted(_)));
     svc.history.record_not_enabled(&unit);
     assert_eq!(svc.decide(&unit), Ok(UnitDecision::Converged));
     let other = SystemdUnit { file_state: "disabled".into(), ..unit };
-    assert!(matches!(svc.decide(&other), Ok(UnitDecision::Drifted(_))));
+    assert_matches!(svc.decide(&other), Ok(UnitDecision::Drifted(_)));
 }
 
 #[test]
@@ -206,11 +208,11 @@ fn a_start_that_was_given_up_is_a_failure_until_it_ends() {
     let host = host();
     let svc = svc(&host, "u", &[("state", "running")]).unwrap();
     let hanging = SystemdUnit { active: ActiveState::Activating, ..unit() };
-    assert!(matches!(svc.decide(&hanging), Ok(UnitDecision::Wait(_))));
+    assert_matches!(svc.decide(&hanging), Ok(UnitDecision::Wait(_)));
     svc.history.record_given_up(&hanging);
     assert!(svc.decide(&hanging).unwrap_err().to_string().starts_with("the unit's start is hanging"));
     let failed = SystemdUnit { active: ActiveState::Failed, ..unit() };
-    assert!(matches!(svc.decide(&failed), Ok(UnitDecision::Drifted(_))));
+    assert_matches!(svc.decide(&failed), Ok(UnitDecision::Drifted(_)));
 }
 
 fn host() -> Arc<mgmt_host::HostServices> {

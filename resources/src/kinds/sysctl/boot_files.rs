@@ -93,7 +93,7 @@ fn read(path: &Path) -> Result<Option<String>, Fault> {
         Ok(_) if bytes.len() as u64 > FILE_BYTES_MAX => {
             Err(Fault::path("read", path, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)))
         }
-        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Ok(_) => Ok(Some(String::from_utf8_lossy_owned(bytes))),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => Ok(None),
         Err(error) => Err(Fault::path("read", path, error)),
     }

@@ -32,7 +32,7 @@ pub(super) struct VerificationWatch {
 
 /// Why a service that stopped unexpectedly fails the verification, and where to find the cause.
 fn describe_unstable(service: &str, drift: &RecordedDrift, change: &OpenChange) -> String {
-    let unit = service.strip_prefix("svc[").and_then(|rest| rest.strip_suffix(']'));
+    let unit = service.strip_circumfix("svc[", ']');
     let log = unit.map_or("journalctl".to_owned(), |unit| format!("journalctl -u {unit}"));
     let state = if *drift == RecordedDrift::ServiceFailed { String::new() } else { format!(" ({drift})") };
     if change.policy.failures_max > 1 {

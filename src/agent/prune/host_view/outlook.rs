@@ -125,7 +125,7 @@ impl ConfigFiles for Outlook<'_> {
         match contents {
             FutureContents::Gone => Ok(None),
             FutureContents::Unknown => Err(io::Error::other("its new contents are not known")),
-            FutureContents::Text(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
+            FutureContents::Text(text) => Ok(Some(String::from_utf8_lossy_owned(text))),
             FutureContents::Unchanged if !path.exists() && path.is_symlink() => Ok(None),
             FutureContents::Unchanged => PresentFiles.read(path),
         }

@@ -120,6 +120,6 @@ pub(super) fn encode<'l>(
     let first = serde_json::to_vec(&FirstLine { removed, bytes: rest.len(), ..FirstLine::of(ledger) })?;
     let in_file = |position: usize| (start + first.len() + 1 + position) as u32;
     let lines = lines.into_iter().map(|line| in_file(line.start)..in_file(line.end)).collect();
-    rest.splice(..0, first.into_iter().chain([b'\n']));
+    rest.splice(..0, first.into_iter().chain(*b"\n"));
     Ok((rest, lines))
 }

@@ -155,7 +155,7 @@ impl AgentControlHandler {
             OperatorRequest::Login { host, .. } if host != self.hostname => {
                 return Err(Failure::new(
                     Exit::Failed,
-                    format!("the SSH login reached a different host, {}", &self.hostname),
+                    format!("the SSH login reached a different host, {}", self.hostname),
                 ));
             }
             OperatorRequest::Login { version, signal, account, .. } => {

@@ -60,9 +60,7 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
         return Ok(());
     };
     let read = |path: &Path| {
-        std::fs::read(path)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .map_err(|error| Failure::path("read", path, &error))
+        std::fs::read(path).map(String::from_utf8_lossy_owned).map_err(|error| Failure::path("read", path, &error))
     };
     findings.push(match outdated_directives(&read(&unit)?).join(", ") {
         keys if keys.is_empty() => Finding::good("unit", format!("{} matches this mgmt version", unit.display())),

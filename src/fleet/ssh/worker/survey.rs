@@ -65,7 +65,7 @@ pub(super) fn choose_name(listed: Option<String>) -> Result<String, Failure> {
 
 /// The program of the service, and whether a package has installed it. Fails where its name belongs to something else.
 pub(super) fn installed_program() -> Result<Option<(&'static str, bool)>, String> {
-    let text = |unit: &str| std::fs::read(unit).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let text = |unit: &str| std::fs::read(unit).ok().map(String::from_utf8_lossy_owned);
     let foreign = |unit: &str| Err(format!("{unit} is masked, or belongs to a different program: move it away first"));
     let packaged = PACKAGED_UNITS.into_iter().find_map(|unit| Some((unit, text(unit)?)));
     match (text(LOCAL_UNIT), packaged) {

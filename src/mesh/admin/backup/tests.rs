@@ -1,5 +1,6 @@
 //! Backups are saved, restored and checked for damage.
 
+use std::assert_matches;
 use std::fs;
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ async fn a_backup_is_restored_and_revisions_continue_above_it() {
     });
     // The mesh is not empty any more.
     let result = restore(state.path(), &file).await;
-    assert!(matches!(result, Err(BackupError::NotEmpty { keys: 1_000, .. })), "{result:?}");
+    assert_matches!(result, Err(BackupError::NotEmpty { keys: 1_000, .. }));
 }
 
 #[tokio::test]
@@ -63,7 +64,7 @@ async fn a_mesh_with_other_members_accepts_no_backup() {
     let state = tempfile::tempdir().unwrap();
     member(state.path(), vec![admit("b", 8)]).await;
     let result = restore(state.path(), &file).await;
-    assert!(matches!(&result, Err(BackupError::NotAlone(host)) if host == "b"), "{result:?}");
+    assert_matches!(&result, Err(BackupError::NotAlone(host)) if host == "b");
 }
 
 #[test]
@@ -74,7 +75,7 @@ fn every_damaged_byte_is_noticed() {
     let backup = fs::read(&file).unwrap();
     let newer = String::from_utf8_lossy(&backup).replacen("\"version\":1", "\"version\":2", 1).into_bytes();
     fs::write(&file, newer).unwrap();
-    assert!(matches!(inspect(&file), Err(BackupError::Newer { version: 2, .. })));
+    assert_matches!(inspect(&file), Err(BackupError::Newer { version: 2, .. }));
     let is_rejected = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
         matches!(inspect(&file), Err(BackupError::Damaged { .. } | BackupError::Newer { .. }))

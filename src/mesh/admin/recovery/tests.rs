@@ -1,5 +1,6 @@
 //! The files of a member are replaced completely, at any point of interruption.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use mgmt_consensus::PeerId;
@@ -212,7 +213,7 @@ async fn an_archived_log_is_reopened_only_if_it_is_intact() {
     let intact = fs::read(&snapshot).unwrap();
 
     fs::write(&snapshot, &intact[..intact.len() - 1]).unwrap();
-    assert!(matches!(reopen_archived_log(state_dir).await, Err(RecoveryError::UnusableArchives(_))));
+    assert_matches!(reopen_archived_log(state_dir).await, Err(RecoveryError::UnusableArchives(_)));
 
     fs::write(&snapshot, intact).unwrap();
     assert_eq!(reopen_archived_log(state_dir).await.unwrap(), Some(archive));

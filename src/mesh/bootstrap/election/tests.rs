@@ -2,6 +2,7 @@
 //! partitioned; hosts crash at any step and restart from their disks. There must never be two clusters, and one soon
 //! after the faults.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use mgmt_testkit::random::{Random, first_seed};
@@ -514,7 +515,7 @@ fn a_seed_that_is_this_host_itself_is_asked_once() {
     election.set_seed_addresses(&[vec![address(1)]], Moment::START);
     let mut actions = Vec::new();
     election.step(ElectionEvent::Tick, Moment::START, &mut actions);
-    assert!(matches!(actions[..], [ElectionAction::Report(_), ElectionAction::Ask { .. }]), "{actions:?}");
+    assert_matches!(actions[..], [ElectionAction::Report(_), ElectionAction::Ask { .. }]);
     let actions = step(&mut election, request(1, BootstrapRequestKind::Hello, 1));
     let [ElectionAction::Answer { answer, .. }] = &actions[..] else { panic!("{actions:?}") };
     let mut actions = Vec::new();

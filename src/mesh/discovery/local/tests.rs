@@ -1,5 +1,6 @@
 //! Tables of decisions; announcement files that are valid, stale or wrong; many hosts that start at once.
 
+use std::assert_matches;
 use std::fmt::Write as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::sync::Barrier;
@@ -263,7 +264,7 @@ fn a_host_that_waits_joins_the_first_running_member() {
         });
         discovery.await.unwrap()
     });
-    assert!(matches!(result, DiscoveryResult::Join(other) if other.cluster == ClusterId(5)));
+    assert_matches!(result, DiscoveryResult::Join(other) if other.cluster == ClusterId(5));
     assert_eq!(reasons.len(), 1, "{reasons:?}");
-    assert!(matches!(discover(&local, "a"), DiscoveryResult::Resume));
+    assert_matches!(discover(&local, "a"), DiscoveryResult::Resume);
 }

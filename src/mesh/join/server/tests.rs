@@ -1,5 +1,6 @@
 //! Join client and join server together, without a network: requests are passed by direct calls.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use expect_test::expect;
@@ -164,7 +165,7 @@ impl PreauthClient for TestMesh {
         *self.last_request.lock() = Some((keying_material, message.clone()));
         let answer =
             self.server.answer(&self.facts(), "10.0.0.9:1000".parse().unwrap(), &keying_material, &message).await;
-        let lost = self.lost_answers.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
+        let lost = self.lost_answers.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
         if lost { Err(PreauthError::NoAnswer(address)) } else { Ok(answer) }
     }
 }
@@ -363,7 +364,7 @@ async fn a_client_with_too_many_failures_must_wait() {
     let unknown_token = JoinToken::generate(CLUSTER, token.authority_key_hash).unwrap();
     for _ in 0..5 {
         let error = mesh.join(&unknown_token, "web1", 7, &key).await.unwrap_err();
-        assert!(matches!(error, JoinError::Refused { kind: RejectionKind::NoToken, .. }));
+        assert_matches!(error, JoinError::Refused { kind: RejectionKind::NoToken, .. });
     }
     let error = mesh.join(&token, "web1", 7, &key).await.unwrap_err().to_string();
     let expected = "no member admitted this host within 0 s: 10.0.0.1:6468: too many failed attempts from 10.0.0.9: try again in 60 s; `mgmt doctor 10.0.0.1:6468` checks firewall, MTU and clocks";
@@ -385,7 +386,7 @@ async fn checking_a_token_does_not_count_as_a_failed_attempt() {
         for (token, expected) in [(&token, RejectionKind::Level), (&expired, RejectionKind::Expired)] {
             let (seeds, timeout) = ([SEED.parse().unwrap()], Duration::from_millis(200));
             let error = client::join(&mesh, &seeds, token, (&host, &key), timeout).await.unwrap_err();
-            assert!(matches!(error, JoinError::Refused { kind, .. } if kind == expected), "{error}");
+            assert_matches!(error, JoinError::Refused { kind, .. } if kind == expected);
         }
     }
     mesh.join(&token, "web1", 7, &key).await.unwrap();
@@ -471,7 +472,7 @@ async fn an_expired_certificate_can_be_renewed_for_some_days() {
     let without_key =
         member_credentials::MemberCredentials { key: KeyPair::generate().unwrap(), ..joined.credentials.clone() };
     let error = client::renew_expired(&mesh, &seeds, &without_key, timeout).await.unwrap_err();
-    assert!(matches!(error, JoinError::Refused { kind: RejectionKind::Signature, .. }), "{error}");
+    assert_matches!(error, JoinError::Refused { kind: RejectionKind::Signature, .. });
     advance(Duration::from_secs(2 * DAY_S)).await;
     let error = client::renew_expired(&mesh, &seeds, &joined.credentials, timeout).await.unwrap_err();
     assert_eq!(error.to_string(), "the certificate expired more than 30 days ago: join again with a token");
@@ -494,7 +495,7 @@ async fn only_a_token_raises_the_role() {
     };
     let seeds = [SEED.parse().unwrap()];
     let error = client::renew_expired(&mesh, &seeds, &forged, Duration::from_millis(200)).await.unwrap_err();
-    assert!(matches!(error, JoinError::Refused { kind: RejectionKind::Unknown, .. }), "{error}");
+    assert_matches!(error, JoinError::Refused { kind: RejectionKind::Unknown, .. });
     let renewed = client::renew_expired(&mesh, &seeds, &joined.credentials, Duration::from_millis(200)).await.unwrap();
     assert_eq!(renewed.credentials.claims().unwrap().role, PeerRole::Agent);
     // A token with a higher role promotes a member that has the same key.

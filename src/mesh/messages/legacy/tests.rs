@@ -1,5 +1,7 @@
 //! The exact bytes of requests and answers, in the old and the new form. A released form never changes.
 
+use std::assert_matches;
+
 use mgmt_base::event_log::{EventPage, EventPosition};
 
 use super::*;
@@ -219,24 +221,24 @@ fn limits_depend_on_the_kind_and_are_checked_before_parsing() {
     assert_eq!(MemberRequest::decode(&request.encode().unwrap()).as_ref(), Ok(&request));
     let old = encode_request(&request).unwrap();
     assert_eq!(LegacyForm::of(&old).unwrap().decode_request(&old), Ok(request));
-    assert!(matches!(delivery(MESSAGE_BYTES_MAX).encode(), Err(MessageError::TooLong(..))));
+    assert_matches!(delivery(MESSAGE_BYTES_MAX).encode(), Err(MessageError::TooLong(..)));
     for start in [r#"{"v":2,"request":{"query":"#, r#"{"v":1,"inquiry":"#, r#"{"health":"#] {
         let message = format!("{start}{}", " ".repeat(REQUEST_BYTES_MAX));
         let decoded = match LegacyForm::of(message.as_bytes()) {
             Some(form) => form.decode_request(message.as_bytes()),
             None => MemberRequest::decode(message.as_bytes()),
         };
-        assert!(matches!(decoded, Err(MessageError::TooLong(_, REQUEST_BYTES_MAX))), "{decoded:?}");
+        assert_matches!(decoded, Err(MessageError::TooLong(_, REQUEST_BYTES_MAX)));
     }
     let status = |bytes| HostStatus { graph: "x".repeat(bytes), ..Default::default() };
     let answer = |bytes| MemberResponse::Query(PeerQueryAnswer::Status(Box::new(status(bytes))));
     let (fits, too_long) = (answer(QUERY_ANSWER_BYTES_MAX - 1000), answer(QUERY_ANSWER_BYTES_MAX));
     assert_eq!(MemberResponse::decode(&fits.encode()).as_ref(), Ok(&fits));
     let refusal = MemberResponse::decode(&too_long.encode());
-    assert!(matches!(refusal, Ok(MemberResponse::Refused { kind: RejectionKind::Other, .. })));
+    assert_matches!(refusal, Ok(MemberResponse::Refused { kind: RejectionKind::Other, .. }));
     let query = MemberRequest::Query(PeerQuery::Status {});
     let refusal = decode_response(&query, &LegacyForm::Query.encode_response(too_long));
-    assert!(matches!(refusal, Ok(MemberResponse::Query(PeerQueryAnswer::Refused { .. }))));
+    assert_matches!(refusal, Ok(MemberResponse::Query(PeerQueryAnswer::Refused { .. })));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Answers to queries, and their limits.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mgmt_base::event_log::{EventPosition, EventRecord};
@@ -90,7 +91,7 @@ async fn the_agent_answers_for_the_host() {
     assert_eq!((report, Some(report)), (expected, server.convergence_report()));
     drop(agent);
     let answer = ask(&server, 1, PeerQuery::Standing {}).await;
-    assert!(matches!(answer, PeerQueryAnswer::Refused { kind: RejectionKind::TryAgain, .. }), "{answer:?}");
+    assert_matches!(answer, PeerQueryAnswer::Refused { kind: RejectionKind::TryAgain, .. });
 }
 
 #[tokio::test]
@@ -123,7 +124,7 @@ async fn waiting_queries_have_a_limit_of_their_own() {
     assert!(page.events.is_empty());
     ask(&server, 2, events_query(100)).await;
     assert!(start.elapsed() >= Duration::from_millis(100));
-    assert!(matches!(ask(&server, 1, PeerQuery::Status {}).await, PeerQueryAnswer::Status(_)), "it has another limit");
+    assert_matches!(ask(&server, 1, PeerQuery::Status {}).await, PeerQueryAnswer::Status(_), "it has another limit");
     agent.events.push(event("a"));
     while let Some(answer) = waiting.join_next().await {
         let PeerQueryAnswer::Events(page) = answer.unwrap() else { panic!("no events") };
@@ -138,8 +139,8 @@ async fn one_member_cannot_use_all_permits() {
     let permits: Vec<_> =
         (0..QUERIES_PER_MEMBER_MAX).map(|_| server.running_queries.acquire(PeerId(1)).unwrap()).collect();
     let answer = ask(&server, 1, PeerQuery::Standing {}).await;
-    assert!(matches!(answer, PeerQueryAnswer::Refused { kind: RejectionKind::TryAgain, .. }), "{answer:?}");
-    assert!(matches!(ask(&server, 2, PeerQuery::Standing {}).await, PeerQueryAnswer::Standing(_)));
+    assert_matches!(answer, PeerQueryAnswer::Refused { kind: RejectionKind::TryAgain, .. });
+    assert_matches!(ask(&server, 2, PeerQuery::Standing {}).await, PeerQueryAnswer::Standing(_));
     drop(permits);
-    assert!(matches!(ask(&server, 1, PeerQuery::Standing {}).await, PeerQueryAnswer::Standing(_)));
+    assert_matches!(ask(&server, 1, PeerQuery::Standing {}).await, PeerQueryAnswer::Standing(_));
 }

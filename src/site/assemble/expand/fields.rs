@@ -191,7 +191,7 @@ impl Expander<'_> {
             self.pass.result.secret_places.insert(pair.value.place());
         }
         let binding = self
-            .convert(pair.value, Some(scope).filter(|_| !node.is_literal()))
+            .convert(pair.value, (!node.is_literal()).then_some(scope))
             .and_then(|datum| self.admit(item, pair.key, datum, node));
         let datum = binding.as_ref().map_or_else(|_| Datum::new((), pair.value.place()), Clone::clone);
         item.fields.push(DataEntry { key: Datum::new(pair.key, pair.location), datum });

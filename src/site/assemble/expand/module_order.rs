@@ -63,7 +63,7 @@ fn id_of((kind, name): &EdgeEnd) -> Id {
 }
 
 fn module_name(reference: &str) -> Option<&str> {
-    reference.strip_prefix("module[")?.strip_suffix(']')
+    reference.strip_circumfix("module[", ']')
 }
 
 fn end_name(prefix: &str) -> String {

@@ -90,7 +90,7 @@ impl Expansion {
         self.documents
             .iter()
             .map(|document| {
-                let expansion = Some(self).filter(|_| !declares_name(document));
+                let expansion = (!declares_name(document)).then_some(self);
                 let mut converter = PlainConverter {
                     expansion,
                     flags: &self.flags,

@@ -117,7 +117,7 @@ impl<'a> WordMatcher<'a> {
 
     /// The numbers of declarations. There are none for what only other hosts have.
     fn find(&self, word: &str) -> Option<Vec<usize>> {
-        let module = word.strip_prefix("module[").and_then(|rest| rest.strip_suffix(']')).unwrap_or(word);
+        let module = word.strip_circumfix("module[", ']').unwrap_or(word);
         if self.modules.iter().any(|name| fits(module, name)) {
             return Some(self.matching(|it| module_names(it.module).any(|name| fits(module, name))));
         }

@@ -112,7 +112,7 @@ impl<'c> CatalogIndex<'c> {
     /// The resource that a reference such as `Package[apache2]` names.
     pub(super) fn find(&self, reference: &str) -> Option<usize> {
         let (type_name, title) = reference.strip_suffix(']')?.split_once('[')?;
-        let unquoted = || ['\'', '"'].into_iter().find_map(|quote| title.strip_prefix(quote)?.strip_suffix(quote));
+        let unquoted = || ['\'', '"'].into_iter().find_map(|quote| title.strip_circumfix(quote, quote));
         self.find_titled(type_name, title).or_else(|| self.find_titled(type_name, unquoted()?))
     }
 

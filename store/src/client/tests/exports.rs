@@ -1,5 +1,7 @@
 //! Hosts publish exports, and others read them in a view.
 
+use std::assert_matches;
+
 use super::*;
 use crate::client::view::{ExportView, ViewedExport};
 
@@ -51,7 +53,7 @@ async fn exchange(fake: &FakeGroup) {
     let (mut at_a, mut at_b) = (view_of(&a, &["file"]), view_of(&b, &["file"]));
 
     let two = exports("a", &[("file", "/1", "one"), ("file", "/2", "two"), ("msg", "x", "hello")]);
-    assert!(matches!(publish(&a, &two).await, PublishOutcome::Changed(_)));
+    assert_matches!(publish(&a, &two).await, PublishOutcome::Changed(_));
     wait_for_view(&a, &mut at_a, &["file[/1]@a=one", "file[/2]@a=two"]).await;
     wait_for_view(&b, &mut at_b, &["file[/1]@a=one", "file[/2]@a=two"]).await;
 
@@ -88,7 +90,7 @@ async fn replace_in_one_step(a: &Client, b: &Client) {
         seen
     };
     let (seen, published) = tokio::join!(read, publish(a, &next));
-    assert!(matches!(published, PublishOutcome::Changed(_)));
+    assert_matches!(published, PublishOutcome::Changed(_));
     let complete = BTreeSet::from([before, after].map(|items| items.map(str::to_owned).to_vec()));
     assert!(seen.is_subset(&complete), "a part of a publication was seen: {seen:?}");
 }

@@ -29,7 +29,7 @@ pub struct PresentFiles;
 
 impl ConfigFiles for PresentFiles {
     fn read(&self, path: &Path) -> io::Result<Option<String>> {
-        Ok(read_regular(path, FILE_BYTES_MAX)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+        Ok(read_regular(path, FILE_BYTES_MAX)?.map(String::from_utf8_lossy_owned))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {

@@ -178,7 +178,7 @@ fn read_text(path: &Path, bytes_max: u64) -> Result<Option<String>, Fault> {
     if bytes.len() as u64 > bytes_max {
         return Err(Fault::path("read", path, format!("it has more than {bytes_max} bytes")));
     }
-    Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+    Ok(Some(String::from_utf8_lossy_owned(bytes)))
 }
 
 /// The files with changes that dpkg has not merged into `status` yet, in order.

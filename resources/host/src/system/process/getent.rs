@@ -45,7 +45,7 @@ pub(crate) fn run_getent(
     let result = result.map_err(|error| Fault::path("run", program, error))?;
     let status = result.map_err(|why| Fault::new(format!("{} {why}", what())))?;
     match status.code() {
-        Some(0) => Ok(Some(String::from_utf8_lossy(&output).into_owned())),
+        Some(0) => Ok(Some(String::from_utf8_lossy_owned(output))),
         Some(NO_SUCH_KEY) => Ok(None),
         _ => Err(Fault::new(format!("{} ended with {status}", what()))),
     }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use zbus::export::serde::Serialize;
-use zbus::zvariant::{DynamicType, Value};
-use zbus::{Connection, Message};
+use zbus::{Connection, DynamicType, Message, Variant};
 
 use mgmt_engine::resource::Fault;
 
@@ -97,13 +96,14 @@ impl ManagerCalls {
 
     pub(super) async fn is_unloaded(&self, name: &str) -> bool {
         let reply = self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "GetUnit", &(name,)).await;
-        reply.is_err_and(|error| error_name(&error) == Some("org.freedesktop.systemd1.NoSuchUnit"))
+        reply.is_err_and(|error| error_name(&error).as_deref() == Some("org.freedesktop.systemd1.NoSuchUnit"))
     }
 
     /// Reads a unit, with the enablement state that systemd remembers.
     pub(super) async fn remembered_unit(&self, name: &str) -> Result<SystemdUnit, Fault> {
         let body = self.unit_properties(name).await?.body();
-        let properties = body.deserialize::<BTreeMap<String, Value<'_>>>().map_err(|error| unreadable_reply(&error))?;
+        let properties =
+            body.deserialize::<BTreeMap<String, Variant<'_>>>().map_err(|error| unreadable_reply(&error))?;
         Ok(SystemdUnit::from_properties(name, &properties))
     }
 
@@ -120,7 +120,7 @@ impl ManagerCalls {
             Ok(reply) => reply.body().deserialize::<String>().map_err(|error| unreadable_reply(&error)),
             Err(error) if is_no_file(&error) => Ok(String::new()),
             // The file exists but cannot be read. The unit's own properties tell why.
-            Err(zbus::Error::MethodError(..)) => Ok("bad".to_owned()),
+            Err(error) if error_name(&error).is_some() => Ok("bad".to_owned()),
             Err(error) => Err(Fault::new(error_text(&error))),
         }
     }
@@ -133,7 +133,7 @@ pub(super) fn unreadable_reply(error: &zbus::Error) -> Fault {
 /// Whether this error means that the unit has no file.
 fn is_no_file(error: &zbus::Error) -> bool {
     matches!(
-        error_name(error),
+        error_name(error).as_deref(),
         Some("org.freedesktop.DBus.Error.FileNotFound" | "org.freedesktop.systemd1.NoSuchUnit" | "System.Error.ENOENT")
     )
 }

@@ -2,6 +2,7 @@
 //! bus or the manager was lost.
 
 use std::collections::BTreeMap;
+use std::num::NonZero;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,8 +13,7 @@ use futures_util::stream::{SelectAll, select_all};
 use tokio::sync::{Notify, Semaphore, watch as latest};
 use tokio::time::{Sleep, sleep};
 use zbus::message::Type;
-use zbus::zvariant::{ObjectPath, Value};
-use zbus::{Connection, MatchRule, Message, MessageStream};
+use zbus::{Connection, MatchRule, Message, MessageStream, ObjectPath, Variant};
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
 
@@ -32,7 +32,7 @@ const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
 /// The delay before subscribing again if systemd is on its bus but not ready.
 const SUBSCRIBE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Signals that may wait before the connection stops reading. A reload sends two for each unit, which are all ignored.
-const QUEUE_MAX: usize = 4_096;
+const QUEUE_MAX: NonZero<usize> = NonZero::new(4_096).expect("it is not zero");
 /// The delay between two comparisons of all units. Enabling a hundred units causes a hundred events that may concern
 /// any unit.
 const COMPARE_ALL_INTERVAL: Duration = Duration::from_millis(200);
@@ -169,7 +169,8 @@ impl SignalListener {
         match reply {
             Ok(_) => {}
             Err(error)
-                if crate::system::bus::error_name(&error) == Some("org.freedesktop.systemd1.AlreadySubscribed") => {}
+                if crate::system::bus::error_name(&error).as_deref()
+                    == Some("org.freedesktop.systemd1.AlreadySubscribed") => {}
             Err(error) => {
                 return Err(Fault::new(format!("cannot subscribe to systemd's signals: {}", error_text(&error))));
             }
@@ -205,7 +206,7 @@ impl SignalListener {
             "PropertiesChanged" => {
                 let body = message.body();
                 let Some(path) = header.path() else { return SignalEffect::Nothing };
-                match body.deserialize::<(&str, BTreeMap<&str, Value<'_>>, Vec<&str>)>() {
+                match body.deserialize::<(&str, BTreeMap<&str, Variant<'_>>, Vec<&str>)>() {
                     // Each change is also reported for the interface of the unit's type.
                     Ok((interface, ..)) if interface != UNIT_INTERFACE => {}
                     Ok((_, properties, _)) => {
@@ -298,13 +299,13 @@ async fn is_on_bus(connection: &Connection) -> zbus::Result<bool> {
 /// One stream for all of systemd's signals, so that their order is kept.
 async fn signal_stream(connection: &Connection) -> zbus::Result<SelectAll<MessageStream>> {
     let signal = || MatchRule::builder().msg_type(Type::Signal);
-    let systemd = signal().sender(SYSTEMD_NAME)?.path_namespace(SYSTEMD_PATH)?.build();
+    let systemd = signal().sender(SYSTEMD_NAME).path_namespace(SYSTEMD_PATH).build()?;
     let owner = signal()
-        .sender("org.freedesktop.DBus")?
-        .interface("org.freedesktop.DBus")?
-        .member("NameOwnerChanged")?
-        .arg(0, SYSTEMD_NAME)?
-        .build();
+        .sender("org.freedesktop.DBus")
+        .interface("org.freedesktop.DBus")
+        .member("NameOwnerChanged")
+        .arg(0, SYSTEMD_NAME)
+        .build()?;
     let mut streams = Vec::new();
     for rule in [owner, systemd] {
         streams.push(MessageStream::for_match_rule(rule, connection, Some(QUEUE_MAX)).await?);

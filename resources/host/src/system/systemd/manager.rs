@@ -12,8 +12,7 @@ use tokio::sync::{Semaphore, oneshot, watch as latest};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use zbus::export::serde::Serialize;
-use zbus::zvariant::{DynamicType, ObjectPath, Value};
-use zbus::{Connection, Message};
+use zbus::{Connection, DynamicType, Message, ObjectPath, Variant};
 
 use crate::system::bus::{Bus, error_name, error_text};
 use crate::system::systemd::calls::{
@@ -77,16 +76,16 @@ pub enum UnitProperty {
     Bytes(Vec<u8>),
 }
 
-impl From<&UnitProperty> for Value<'static> {
+impl From<&UnitProperty> for Variant<'static> {
     fn from(property: &UnitProperty) -> Self {
         match property {
-            UnitProperty::Text(text) => Value::from(text.clone()),
-            UnitProperty::Flag(flag) => Value::from(*flag),
-            UnitProperty::Number(number) => Value::from(*number),
-            UnitProperty::Integer(number) => Value::from(*number),
-            UnitProperty::Texts(texts) => Value::from(texts.clone()),
-            UnitProperty::Share(part) => Value::from(*part),
-            UnitProperty::Bytes(bytes) => Value::from(bytes.clone()),
+            UnitProperty::Text(text) => Variant::from(text.clone()),
+            UnitProperty::Flag(flag) => Variant::from(*flag),
+            UnitProperty::Number(number) => Variant::from(*number),
+            UnitProperty::Integer(number) => Variant::from(*number),
+            UnitProperty::Texts(texts) => Variant::from(texts.clone()),
+            UnitProperty::Share(part) => Variant::from(*part),
+            UnitProperty::Bytes(bytes) => Variant::from(bytes.clone()),
         }
     }
 }
@@ -268,10 +267,10 @@ impl ServiceManager {
     }
 
     /// A property of the manager; `None` if it has none of this name and type, or cannot be reached.
-    async fn property<T: TryFrom<zbus::zvariant::OwnedValue>>(&self, name: &str) -> Option<T> {
+    async fn property<T: TryFrom<zbus::OwnedVariant>>(&self, name: &str) -> Option<T> {
         let reply =
             self.call_at(SYSTEMD_PATH, "org.freedesktop.DBus.Properties", "Get", &(MANAGER_INTERFACE, name)).await;
-        reply.ok()?.body().deserialize::<zbus::zvariant::OwnedValue>().ok()?.try_into().ok()
+        reply.ok()?.body().deserialize::<zbus::OwnedVariant>().ok()?.try_into().ok()
     }
 
     /// Reads what a unit does at present.
@@ -307,7 +306,8 @@ impl ServiceManager {
     pub async fn unmet_conditions(&self, unit: &str) -> Result<Vec<String>, Fault> {
         let reply = self.calls().await?.unit_properties(unit).await?;
         let body = reply.body();
-        let properties = body.deserialize::<BTreeMap<String, Value<'_>>>().map_err(|error| unreadable_reply(&error))?;
+        let properties =
+            body.deserialize::<BTreeMap<String, Variant<'_>>>().map_err(|error| unreadable_reply(&error))?;
         Ok(unit::unmet_conditions(&properties))
     }
 
@@ -325,12 +325,12 @@ impl ServiceManager {
             .await?;
         let Ok(reply) = reply else { return Ok(None) };
         let body = reply.body();
-        Ok(match body.deserialize::<Value<'_>>() {
-            Ok(Value::Str(text)) => Some(text.to_string()),
-            Ok(Value::Bool(flag)) => Some(flag.to_string()),
-            Ok(Value::U32(number)) => Some(number.to_string()),
-            Ok(Value::I32(number)) => Some(number.to_string()),
-            Ok(Value::U64(number)) => Some(number.to_string()),
+        Ok(match body.deserialize::<Variant<'_>>() {
+            Ok(Variant::Str(text)) => Some(text.to_string()),
+            Ok(Variant::Bool(flag)) => Some(flag.to_string()),
+            Ok(Variant::U32(number)) => Some(number.to_string()),
+            Ok(Variant::I32(number)) => Some(number.to_string()),
+            Ok(Variant::U64(number)) => Some(number.to_string()),
             _ => None,
         })
     }
@@ -363,13 +363,13 @@ impl ServiceManager {
     /// Empty if the unit has no such property.
     async fn list_property<T>(&self, unit: &str, interface: &str, name: &str) -> Result<Vec<T>, Fault>
     where
-        Vec<T>: for<'v> TryFrom<Value<'v>, Error = zbus::zvariant::Error>,
+        Vec<T>: for<'v> TryFrom<Variant<'v>, Error = zbus::Error>,
     {
         let reply =
             self.try_call(&unit::unit_path(unit), "org.freedesktop.DBus.Properties", "Get", &(interface, name)).await?;
         let Ok(reply) = reply else { return Ok(Vec::new()) };
         let body = reply.body();
-        let list = body.deserialize::<Value<'_>>().and_then(|value| Ok(Vec::<T>::try_from(value)?));
+        let list = body.deserialize::<Variant<'_>>().and_then(Vec::<T>::try_from);
         list.map_err(|error| unreadable_reply(&error))
     }
 
@@ -419,9 +419,9 @@ impl ServiceManager {
         properties: &[(String, UnitProperty)],
         stop: &StopSignal,
     ) -> Result<(), Fault> {
-        let mut all_properties: Vec<(&str, Value<'_>)> = vec![("PIDs", Value::from(pids.to_vec()))];
-        all_properties.extend(properties.iter().map(|(name, value)| (name.as_str(), Value::from(value))));
-        let auxiliary_units: Vec<(&str, Vec<(&str, Value<'_>)>)> = Vec::new();
+        let mut all_properties: Vec<(&str, Variant<'_>)> = vec![("PIDs", Variant::from(pids.to_vec()))];
+        all_properties.extend(properties.iter().map(|(name, value)| (name.as_str(), Variant::from(value))));
+        let auxiliary_units: Vec<(&str, Vec<(&str, Variant<'_>)>)> = Vec::new();
         let call = self.registry.begin_call();
         let job = self.create_job("StartTransientUnit", &(name, "fail", all_properties, auxiliary_units)).await?;
         let receiver = call.job_result(&job);
@@ -440,7 +440,7 @@ impl ServiceManager {
     pub async fn kill(&self, unit: &str, signal: i32) -> Result<(), Fault> {
         match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "KillUnit", &(unit, "all", signal)).await? {
             Ok(_) => Ok(()),
-            Err(error) if error_name(&error) == Some("org.freedesktop.systemd1.NoSuchUnit") => Ok(()),
+            Err(error) if error_name(&error).as_deref() == Some("org.freedesktop.systemd1.NoSuchUnit") => Ok(()),
             Err(error) => Err(Fault::new(error_text(&error))),
         }
     }
@@ -462,7 +462,7 @@ impl ServiceManager {
         let Some(id) = job.rsplit('/').next().and_then(|id| id.parse::<u32>().ok()) else { return Ok(false) };
         match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "GetJob", &(id,)).await? {
             Ok(_) => Ok(true),
-            Err(error) if error_name(&error) == Some("org.freedesktop.systemd1.NoSuchJob") => Ok(false),
+            Err(error) if error_name(&error).as_deref() == Some("org.freedesktop.systemd1.NoSuchJob") => Ok(false),
             Err(error) => Err(Fault::new(error_text(&error))),
         }
     }
@@ -472,7 +472,7 @@ impl ServiceManager {
         let Some(id) = job.rsplit('/').next().and_then(|id| id.parse::<u32>().ok()) else { return Ok(()) };
         match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "CancelJob", &(id,)).await? {
             Ok(_) => Ok(()),
-            Err(error) if error_name(&error) == Some("org.freedesktop.systemd1.NoSuchJob") => Ok(()),
+            Err(error) if error_name(&error).as_deref() == Some("org.freedesktop.systemd1.NoSuchJob") => Ok(()),
             Err(error) => Err(Fault::new(error_text(&error))),
         }
     }

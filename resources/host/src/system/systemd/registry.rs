@@ -379,6 +379,7 @@ impl UnitSubscriptions {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use mgmt_engine::resource::{SignalReceiver, VertexTicket};
@@ -513,7 +514,7 @@ mod tests {
         assert_eq!(later.try_recv().unwrap(), "failed");
         let mut lost = registry.job_result("/job/3");
         registry.drop_waiting();
-        assert!(matches!(lost.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
+        assert_matches!(lost.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         assert!(registry.lock().waiting.is_empty());
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use zbus::zvariant::Value;
+use zbus::Variant;
 
 use crate::system::hex::hex;
 
@@ -121,13 +121,13 @@ impl SystemdUnit {
     /// Builds a unit from the properties of `org.freedesktop.systemd1.Unit`.
     ///
     /// Its enablement state is the one that systemd has remembered since it was first asked, and may be outdated.
-    pub(super) fn from_properties(requested_name: &str, properties: &BTreeMap<String, Value<'_>>) -> Self {
+    pub(super) fn from_properties(requested_name: &str, properties: &BTreeMap<String, Variant<'_>>) -> Self {
         let text = |key: &str| match properties.get(key) {
-            Some(Value::Str(text)) => text.as_str(),
+            Some(Variant::Str(text)) => text.as_str(),
             _ => "",
         };
-        let flag = |key: &str| matches!(properties.get(key), Some(Value::Bool(true)));
-        let number = |key: &str| if let Some(Value::U64(number)) = properties.get(key) { *number } else { 0 };
+        let flag = |key: &str| matches!(properties.get(key), Some(Variant::Bool(true)));
+        let number = |key: &str| if let Some(Variant::U64(number)) = properties.get(key) { *number } else { 0 };
         let path = |key: &str| Some(text(key)).filter(|path| !path.is_empty()).map(PathBuf::from);
         let id = Some(text("Id")).filter(|id| !id.is_empty()).unwrap_or(requested_name);
         Self {
@@ -202,8 +202,8 @@ impl UnitStateDigest {
     }
 
     /// Reads the properties in an event. `None` if the event does not contain all of them.
-    pub(super) fn from_signal(properties: &BTreeMap<&str, Value<'_>>) -> Option<Self> {
-        let (Value::Str(active_state), Value::Str(sub_state)) =
+    pub(super) fn from_signal(properties: &BTreeMap<&str, Variant<'_>>) -> Option<Self> {
+        let (Variant::Str(active_state), Variant::Str(sub_state)) =
             (properties.get("ActiveState")?, properties.get("SubState")?)
         else {
             return None;
@@ -241,28 +241,28 @@ fn parse_active_state(word: &str) -> ActiveState {
 }
 
 /// Reads a load error: a pair of the error's name and its message.
-fn parse_load_error(value: Option<&Value<'_>>) -> String {
-    let Some(Value::Structure(pair)) = value else { return String::new() };
+fn parse_load_error(value: Option<&Variant<'_>>) -> String {
+    let Some(Variant::Structure(pair)) = value else { return String::new() };
     match pair.fields() {
-        [_, Value::Str(message)] => message.trim_end_matches('.').to_owned(),
+        [_, Variant::Str(message)] => message.trim_end_matches('.').to_owned(),
         _ => String::new(),
     }
 }
 
 /// Reads a job: a pair of its ID, which is 0 if there is none, and its path.
-fn parse_job(value: Option<&Value<'_>>) -> Option<u32> {
-    let Some(Value::Structure(pair)) = value else { return None };
+fn parse_job(value: Option<&Variant<'_>>) -> Option<u32> {
+    let Some(Variant::Structure(pair)) = value else { return None };
     match pair.fields().first() {
-        Some(Value::U32(id)) if *id != 0 => Some(*id),
+        Some(Variant::U32(id)) if *id != 0 => Some(*id),
         _ => None,
     }
 }
 
 /// The conditions and assertions that were not met at the last start, from the unit's properties.
-pub(super) fn unmet_conditions(properties: &BTreeMap<String, Value<'_>>) -> Vec<String> {
+pub(super) fn unmet_conditions(properties: &BTreeMap<String, Variant<'_>>) -> Vec<String> {
     let was_unmet = |name: &str| {
-        matches!(properties.get(&format!("{name}Result")), Some(Value::Bool(false)))
-            && matches!(properties.get(&format!("{name}Timestamp")), Some(Value::U64(time)) if *time > 0)
+        matches!(properties.get(&format!("{name}Result")), Some(Variant::Bool(false)))
+            && matches!(properties.get(&format!("{name}Timestamp")), Some(Variant::U64(time)) if *time > 0)
     };
     let names = ["Condition", "Assert"].into_iter().filter(|name| was_unmet(name));
     names.flat_map(|name| parse_unmet(properties.get(&format!("{name}s")))).collect()
@@ -270,12 +270,18 @@ pub(super) fn unmet_conditions(properties: &BTreeMap<String, Value<'_>>) -> Vec<
 
 /// Reads a list of conditions: type, whether one of several is enough (`|`), whether it is negated (`!`), parameter, and
 /// a number: negative if it was not met, 0 if that is unknown.
-fn parse_unmet(value: Option<&Value<'_>>) -> Vec<String> {
-    let Some(Value::Array(list)) = value else { return Vec::new() };
-    let parse = |value: &Value<'_>| {
-        let Value::Structure(fields) = value else { return None };
+fn parse_unmet(value: Option<&Variant<'_>>) -> Vec<String> {
+    let Some(Variant::Array(list)) = value else { return Vec::new() };
+    let parse = |value: &Variant<'_>| {
+        let Variant::Structure(fields) = value else { return None };
         match fields.fields() {
-            [Value::Str(name), Value::Bool(any), Value::Bool(negated), Value::Str(parameter), Value::I32(state)] => {
+            [
+                Variant::Str(name),
+                Variant::Bool(any),
+                Variant::Bool(negated),
+                Variant::Str(parameter),
+                Variant::I32(state),
+            ] => {
                 let text = format!("{name}={}{parameter}", if *negated { "!" } else { "" });
                 Some((*state, *any, text))
             }
@@ -297,23 +303,23 @@ fn parse_unmet(value: Option<&Value<'_>>) -> Vec<String> {
     })
 }
 
-fn parse_parts(properties: &BTreeMap<String, Value<'_>>) -> BTreeSet<String> {
+fn parse_parts(properties: &BTreeMap<String, Variant<'_>>) -> BTreeSet<String> {
     let wanted = ["Wants", "Requires"].map(|key| parse_texts(properties.get(key))).concat();
     parse_texts(properties.get("ConsistsOf")).into_iter().filter(|part| wanted.contains(part)).collect()
 }
 
-fn parse_texts(value: Option<&Value<'_>>) -> Vec<String> {
-    let Some(Value::Array(list)) = value else { return Vec::new() };
-    let text = |value: &Value<'_>| match value {
-        Value::Str(text) => Some(text.to_string()),
+fn parse_texts(value: Option<&Variant<'_>>) -> Vec<String> {
+    let Some(Variant::Array(list)) = value else { return Vec::new() };
+    let text = |value: &Variant<'_>| match value {
+        Variant::Str(text) => Some(text.to_string()),
         _ => None,
     };
     list.iter().filter_map(text).collect()
 }
 
-fn parse_hex(value: Option<&Value<'_>>) -> String {
-    let Some(Value::Array(bytes)) = value else { return String::new() };
-    let byte = |value: &Value<'_>| if let Value::U8(byte) = value { Some(*byte) } else { None };
+fn parse_hex(value: Option<&Variant<'_>>) -> String {
+    let Some(Variant::Array(bytes)) = value else { return String::new() };
+    let byte = |value: &Variant<'_>| if let Variant::U8(byte) = value { Some(*byte) } else { None };
     hex(&bytes.iter().filter_map(byte).collect::<Vec<_>>())
 }
 
@@ -343,15 +349,15 @@ mod tests {
     #[test]
     fn properties_become_a_unit() {
         let mut properties = BTreeMap::from([
-            ("Id".to_owned(), Value::from("a.service")),
-            ("LoadState".to_owned(), Value::from("loaded")),
-            ("ActiveState".to_owned(), Value::from("failed")),
-            ("FragmentPath".to_owned(), Value::from("/etc/systemd/system/a.service")),
-            ("DropInPaths".to_owned(), Value::from(vec!["/etc/systemd/system/a.service.d/x.conf"])),
-            ("NeedDaemonReload".to_owned(), Value::from(true)),
-            ("InvocationID".to_owned(), Value::from(vec![1_u8, 0xab])),
-            ("LoadError".to_owned(), Value::from(("name", "Unit is bad."))),
-            ("Job".to_owned(), Value::from((7_u32, "/x"))),
+            ("Id".to_owned(), Variant::from("a.service")),
+            ("LoadState".to_owned(), Variant::from("loaded")),
+            ("ActiveState".to_owned(), Variant::from("failed")),
+            ("FragmentPath".to_owned(), Variant::from("/etc/systemd/system/a.service")),
+            ("DropInPaths".to_owned(), Variant::from(vec!["/etc/systemd/system/a.service.d/x.conf"])),
+            ("NeedDaemonReload".to_owned(), Variant::from(true)),
+            ("InvocationID".to_owned(), Variant::from(vec![1_u8, 0xab])),
+            ("LoadError".to_owned(), Variant::from(("name", "Unit is bad."))),
+            ("Job".to_owned(), Variant::from((7_u32, "/x"))),
         ]);
         let unit = SystemdUnit::from_properties("b.service", &properties);
         assert_eq!((unit.id.as_str(), unit.load, unit.active), ("a.service", LoadState::Loaded, ActiveState::Failed));
@@ -375,9 +381,9 @@ mod tests {
         };
         let unmet = |met: bool, conditions: Vec<(String, bool, bool, String, i32)>| {
             let properties = BTreeMap::from([
-                ("ConditionResult".to_owned(), Value::from(met)),
-                ("ConditionTimestamp".to_owned(), Value::from(1_u64)),
-                ("Conditions".to_owned(), Value::from(conditions)),
+                ("ConditionResult".to_owned(), Variant::from(met)),
+                ("ConditionTimestamp".to_owned(), Variant::from(1_u64)),
+                ("Conditions".to_owned(), Variant::from(conditions)),
             ]);
             unmet_conditions(&properties).join(" ")
         };

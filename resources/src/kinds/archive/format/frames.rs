@@ -69,6 +69,8 @@ impl<R: BufRead> ZstdReader<R> {
         while !skip_zeros(&mut self.source)? {
             let mut header = HeaderCopy { source: &mut self.source, bytes: Vec::new() };
             let mut decoder = FrameDecoder::new();
+            // A small frame may declare a huge window. `ZstdFrame::decode` limits the memory that is really used.
+            decoder.set_max_window_size(u64::MAX);
             match decoder.init(&mut header) {
                 Ok(()) => {
                     let has_huge_window = window_bytes(&header.bytes) > ZSTD_MEMORY_BYTES_MAX;

@@ -1,5 +1,7 @@
 //! What raises the signal of a command.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Counts raised signals.
@@ -87,13 +89,13 @@ async fn a_watchcmd_ends_with_its_watch() {
 async fn files_are_watched() {
     let signal = Signal::without_vertex(Arc::new(Raises::default()), 0);
     let bed = shell("true", |exec, _, directory| exec.watchfiles = vec![directory.join("a")]);
-    assert!(matches!(bed.exec.watch(&signal).unwrap(), ResourceWatch::Guard(_)));
+    assert_matches!(bed.exec.watch(&signal).unwrap(), ResourceWatch::Guard(_));
     let bed = shell("true", |exec, _, directory| {
         exec.mtimes = vec![directory.join("a")];
         exec.watchcmd = Some(sh("true"));
     });
-    assert!(matches!(bed.exec.watch(&signal).unwrap(), ResourceWatch::Both(..)));
-    assert!(matches!(plain("true").exec.watch(&signal).unwrap(), ResourceWatch::Nothing));
+    assert_matches!(bed.exec.watch(&signal).unwrap(), ResourceWatch::Both(..));
+    assert_matches!(plain("true").exec.watch(&signal).unwrap(), ResourceWatch::Nothing);
 }
 
 /// Collects everything that is logged.

@@ -1,5 +1,7 @@
 //! Tests of temporary files that a killed process has left behind.
 
+use std::assert_matches;
+
 use super::*;
 
 struct SignalCounter(AtomicUsize);
@@ -39,7 +41,7 @@ fn leftover_temporary_files_are_removed_once_and_others_kept() {
     assert_eq!(outcome_text(check(&resource, &CheckContext::for_cause(Cause::First))), "missing");
     assert_eq!(bench.snapshot(), before, "a check removes nothing");
     let watch = resource.watch(&Signal::without_vertex(Arc::new(SignalCounter(AtomicUsize::new(0))), 0)).unwrap();
-    assert!(matches!(watch, ResourceWatch::Guard(_)));
+    assert_matches!(watch, ResourceWatch::Guard(_));
     let own_kind = format!(".mgmt~{pid}-2");
     let mut remaining: Vec<&str> =
         vec![".mgmt~-1", ".mgmt~1-1", ".mgmt~1-7", ".mgmt~12", ".mgmt~notes", "mgmt~1-1", &own_kind];

@@ -82,7 +82,7 @@ pub(super) fn pin_paths_of(name: &str) -> [PathBuf; 2] {
 
 /// The name of the resource that has written this file of apt.
 pub(super) fn writer_of(path: &Path) -> Option<&str> {
-    path.file_name()?.to_str()?.strip_prefix("mgmt-")?.strip_suffix(".sources")
+    path.file_name()?.to_str()?.strip_circumfix("mgmt-", ".sources")
 }
 
 pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, Fault> {

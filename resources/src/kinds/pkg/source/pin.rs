@@ -58,7 +58,7 @@ impl<'a> PinChoice<'a> {
         let [late, early] =
             [PIN_PREFIX, EARLY_PIN_PREFIX].map(|prefix| others.remove(&format!("{prefix}{}.pref", source.name)));
         let is_early = late.is_none() && early.is_some();
-        let present = late.or(early).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let present = late.or(early).map(String::from_utf8_lossy_owned);
         let needs_release = pin.selector.is_none() && sources.shares_server();
         Ok(Some(Self { source, pin, needs_release, present, is_early, others }))
     }

@@ -103,6 +103,8 @@ fn step_for_request(facts: &RebootFacts) -> RebootStep {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// A host that has its turn, and may reboot.
@@ -122,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_turn_that_cannot_be_used_is_given_back() {
-        assert!(matches!(next_step(&due()), RebootStep::Reboot(_)));
+        assert_matches!(next_step(&due()), RebootStep::Reboot(_));
         for facts in [
             RebootFacts { request: None, ..due() },
             RebootFacts { is_in_window: false, ..due() },
@@ -142,7 +144,7 @@ mod tests {
         for (last, step) in [(begun, RebootStep::RecordReturn), (None, RebootStep::ReleaseTurn)] {
             let back = RebootFacts { last, turn: RolloutState::Own { boot: "old".into() }, ..due() };
             assert_eq!(next_step(&back), step);
-            assert!(matches!(next_step(&RebootFacts { unready: Some("wait[a]".into()), ..back }), RebootStep::Wait(_)));
+            assert_matches!(next_step(&RebootFacts { unready: Some("wait[a]".into()), ..back }), RebootStep::Wait(_));
         }
     }
 
@@ -156,7 +158,7 @@ mod tests {
                 ..due()
             })
         };
-        assert!(matches!(step("now", 100), RebootStep::RefuseLoop(_)));
+        assert_matches!(step("now", 100), RebootStep::RefuseLoop(_));
         assert_eq!(step("now", 99), RebootStep::AcquireTurn(0));
         assert_eq!(step("old", 100), RebootStep::AcquireTurn(0));
     }

@@ -318,9 +318,8 @@ impl AptCache {
     async fn read() -> Result<Self, Fault> {
         let query = ["shell", "ARCHIVES", "Dir::Cache::archives/d", "KEEP", "APT::Keep-Downloaded-Packages/b"];
         let output = Tool::new("apt-config").args(query).run_successfully().await?;
-        let value = |name: &str| {
-            output.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("='")?.strip_suffix('\''))
-        };
+        let value =
+            |name: &str| output.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_circumfix("='", '\''));
         let archives = value("ARCHIVES").ok_or_else(|| Fault::new("apt has no cache directory"))?;
         Ok(Self { archives: archives.into(), keeps_files: value("KEEP") != Some("false") })
     }

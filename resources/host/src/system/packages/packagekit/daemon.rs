@@ -5,6 +5,7 @@
 //! that. A transaction without progress for a long time is cancelled.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +13,7 @@ use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::message::Type;
-use zbus::zvariant::{OwnedObjectPath, OwnedValue};
-use zbus::{Connection, MatchRule, Message, MessageStream};
+use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, OwnedVariant};
 
 use mgmt_engine::resource::Fault;
 
@@ -52,7 +52,7 @@ const PATH: &str = "/org/freedesktop/PackageKit";
 const TRANSACTION: &str = "org.freedesktop.PackageKit.Transaction";
 const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 /// The buffer for signals. A transaction with a thousand packages sends about ten signals for each.
-const SIGNALS_MAX: usize = 65_536;
+const SIGNALS_MAX: NonZero<usize> = NonZero::new(65_536).expect("it is not zero");
 /// A transaction without signals for this long is queried for its status.
 const STATUS_QUERY_DELAY: Duration = Duration::from_secs(5);
 /// A transaction without progress for this long is cancelled.
@@ -169,7 +169,7 @@ impl PackageKitDaemon {
             connection.call_method(Some(NAME), PATH, Some(NAME), "CreateTransaction", &()).await.map_err(to_error)?;
         let path: OwnedObjectPath = reply.body().deserialize().map_err(to_error)?;
         self.remember_own(&path);
-        let rule = MatchRule::builder().msg_type(Type::Signal).path(path.as_str()).map_err(to_error)?.build();
+        let rule = MatchRule::builder().msg_type(Type::Signal).path(path.as_str()).build().map_err(to_error)?;
         let mut signals =
             MessageStream::for_match_rule(rule, &connection, Some(SIGNALS_MAX)).await.map_err(to_error)?;
         let hints = vec!["interactive=false", "background=false", "locale=C.UTF-8"];
@@ -220,7 +220,7 @@ impl PackageKitDaemon {
 
 /// Subscribes to the signals of the daemon itself, without those of transactions.
 async fn daemon_signals(connection: &Connection) -> zbus::Result<MessageStream> {
-    let rule = MatchRule::builder().msg_type(Type::Signal).interface(NAME)?.path(PATH)?.build();
+    let rule = MatchRule::builder().msg_type(Type::Signal).interface(NAME).path(PATH).build()?;
     MessageStream::for_match_rule(rule, connection, Some(SIGNALS_MAX)).await
 }
 
@@ -266,7 +266,7 @@ impl TransactionReport {
             for (property, value) in [("Status", &mut current.0), ("Percentage", &mut current.1)] {
                 let arguments = (TRANSACTION, property);
                 let reply = connection.call_method(Some(NAME), path, Some(PROPERTIES), "Get", &arguments).await;
-                let reply = reply.and_then(|reply| reply.body().deserialize::<OwnedValue>());
+                let reply = reply.and_then(|reply| reply.body().deserialize::<OwnedVariant>());
                 *value = match reply.map(|value| u32::try_from(&*value)) {
                     Ok(Ok(value)) => value,
                     _ => return Err(lost_transaction("the daemon no longer knows the transaction")),
@@ -329,7 +329,7 @@ fn lost_transaction(why: &str) -> TransactionError {
 /// The error of a call that did not reach the daemon.
 fn call_error(error: &zbus::Error) -> String {
     let message = bus::error_text(error);
-    match bus::error_name(error) {
+    match bus::error_name(error).as_deref() {
         Some("org.freedesktop.DBus.Error.ServiceUnknown" | "org.freedesktop.systemd1.NoSuchUnit") => {
             format!("this machine has no PackageKit: {message}")
         }

@@ -81,7 +81,7 @@ impl fmt::Display for Origin {
             if self.parents.is_empty() { name } else { format!("{name} (from {})", self.parents.join(" from ")) }
         });
         let unit = self.unit.as_ref().map(|unit| {
-            let session = unit.strip_prefix("session-").and_then(|rest| rest.strip_suffix(".scope"));
+            let session = unit.strip_circumfix("session-", ".scope");
             session.map_or_else(|| unit.clone(), |number| format!("session {number}"))
         });
         let login = self.login.as_ref().map(|login| format!("login {login}"));

@@ -52,7 +52,7 @@ fn read_in(directory: impl AsFd, name: &str) -> Option<String> {
     let file = File::from(rustix::fs::openat(directory, name, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?);
     let mut bytes = Vec::with_capacity(1024);
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    Some(String::from_utf8_lossy_owned(bytes))
 }
 
 impl ProcessStat {

@@ -408,6 +408,21 @@ fn a_lost_connection_to_systemd_is_restored() {
 }
 
 #[test]
+fn a_long_outage_of_the_bus_is_a_warning() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let unit = format!("printf '%s' '{IDLE_UNIT}' >/etc/systemd/system/sleeps.service");
+    let host = SystemdHost::with_service(&unit, "resources: {svc: [{name: sleeps, state: running}]}");
+    let wait_for_check = |text| host.wait_for("mgmt status --check || true", text);
+    wait_for_check("MGMT OK");
+    host.sh("systemctl stop dbus.socket dbus.service 2>/dev/null; systemctl stop sleeps");
+    wait_for_check("MGMT WARNING");
+    assert!(host.sh("mgmt status || true").contains("waits for systemd to reconnect to D-Bus"));
+    host.sh("systemctl start dbus.socket dbus.service");
+    wait_for_check("MGMT OK");
+    assert_eq!(host.sh("systemctl is-active sleeps").trim(), "active");
+}
+
+#[test]
 fn a_contested_service_is_reported_once() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();

@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{SelectAll, select_all};
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{Notify, Semaphore, watch as latest};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, timeout};
 use zbus::message::Type;
 use zbus::{Connection, MatchRule, Message, MessageStream, ObjectPath, Variant};
 
@@ -29,6 +30,8 @@ use crate::system::watches::{FileWatchGuard, FileWatches};
 /// bus whose socket exists but which is not ready.
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(20);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
+/// How long systemd may be unreachable before the subscribers report it. A restart of the bus or of systemd is shorter.
+const OUTAGE_GRACE: Duration = Duration::from_secs(10);
 /// The delay before subscribing again if systemd is on its bus but not ready.
 const SUBSCRIBE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Signals that may wait before the connection stops reading. A reload sends two for each unit, which are all ignored.
@@ -62,6 +65,24 @@ pub(super) struct SignalListener {
 impl SignalListener {
     /// Runs until it is dropped.
     pub(super) async fn run(self) {
+        tokio::join!(self.stay_connected(), self.report_outages());
+    }
+
+    /// Makes all subscribers check once during a long outage. Otherwise they would count as OK while nothing watches them.
+    async fn report_outages(&self) {
+        let is_lost =
+            |state: &BusState| matches!(state, BusState::Disconnected(_)) && self.was_connected.load(Ordering::Relaxed);
+        let mut state = self.bus_state.subscribe();
+        while state.wait_for(is_lost).await.is_ok() {
+            let mut end = pin!(state.wait_for(|state| !is_lost(state)).map(drop));
+            if timeout(OUTAGE_GRACE, &mut end).await.is_err() {
+                self.registry.raise_all();
+                end.await;
+            }
+        }
+    }
+
+    async fn stay_connected(&self) {
         let mut delay = RECONNECT_DELAY_MIN;
         loop {
             let fault = match self.connect().await {

@@ -92,6 +92,8 @@ The file is replaced atomically. It keeps its mode, owner, ACL, extended attribu
 mark and UTF-16 encoding. If the path is a symlink, the resource fails. To edit a file that is bind-mounted into a
 container, or is itself a mount point, set `unsafe_writes: true` on every resource that edits it.
 
+Other files are edited as UTF-8. If the text that a resource looks for is there in Latin-1, the resource fails.
+
 Several resources can edit one file. `mgmt validate` reports an error if one of them would remove or replace another's
 line. Do not also manage the contents with `file`: the resources would undo each other's changes.
 

@@ -81,6 +81,26 @@ impl TextEncoding {
     }
 }
 
+/// Fails if `text` is not UTF-8, and `concerns_edit` accepts it when it is read as Latin-1. An edit compares bytes, so it
+/// would overlook such text.
+pub(super) fn refuse_latin1(text: &[u8], concerns_edit: impl FnOnce(&[u8]) -> bool) -> Result<(), Fault> {
+    if str::from_utf8(text).is_ok() {
+        return Ok(());
+    }
+    let mut converted = String::new();
+    for chunk in text.utf8_chunks() {
+        converted.push_str(chunk.valid());
+        converted.extend(chunk.invalid().iter().copied().map(char::from));
+    }
+    if concerns_edit(converted.as_bytes()) {
+        return Err(Fault::new(
+            "the file has this text in Latin-1, but mgmt edits in UTF-8. Remove that text by hand, or manage the \
+             whole file with `file` and `source`",
+        ));
+    }
+    Ok(())
+}
+
 /// Recognises UTF-16 without a mark: in most units one byte is zero, and it is almost always the same one.
 fn utf16_without_mark(text: &[u8]) -> Option<ByteOrder> {
     let sample = &text[..text.len().min(SAMPLE_BYTES)];

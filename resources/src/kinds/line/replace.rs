@@ -13,7 +13,7 @@ use mgmt_host::system::lines::pattern::substitution::Substitution;
 use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
-use crate::kinds::line::encoding::TextEncoding;
+use crate::kinds::line::encoding::{TextEncoding, refuse_latin1};
 use crate::kinds::line::section::{is_header, refuse_repeated_section};
 use crate::kinds::line::text_file::MISSING_FILE;
 
@@ -31,6 +31,7 @@ impl FileEdit for ReplaceEdit {
         let text = encoding.decode(before)?;
         let after = self.replace(&text)?;
         if after == *text {
+            refuse_latin1(&text, |converted| self.replace(converted).is_ok_and(|after| after != converted))?;
             return Ok(None);
         }
         if self.replace(&after).as_ref() != Ok(&after) {
@@ -144,6 +145,14 @@ mod tests {
         assert_eq!(edit.replace(b"[s]\nssl=0\n[t]\nssl=0\n[s]\n").unwrap(), b"[s]\nssl=1\n[t]\nssl=0\n[s]\n");
         let refusal = edit.replace(b"[s]\n[t]\n[s]\nssl=0\n").unwrap_err().to_string();
         assert!(refusal.contains("more than once, and line 4 matches"), "{refusal}");
+    }
+
+    #[test]
+    fn a_match_in_latin1_is_not_overlooked() {
+        let substitution = Substitution::new("café", "thé").ok().unwrap();
+        let edit = ReplaceEdit { substitution, below: None, above: None };
+        assert!(edit.new_version(Some(b"caf\xe9\n")).unwrap_err().to_string().contains("Latin-1"));
+        assert_eq!(edit.new_version(Some(b"th\xc3\xa9\nRen\xe9\n")), Ok(None));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 use crate::kind::{FormerBlock, ParamProblem};
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
+use crate::kinds::line::encoding::refuse_latin1;
 use crate::kinds::line::section::{is_header, refuse_repeated_section, section_end};
 use crate::kinds::line::text_file::{PartChange, edit_text};
 
@@ -94,6 +95,25 @@ impl ManagedPart {
     }
 }
 
+/// Fails if the region has the line, or a version of it, in Latin-1.
+fn refuse_latin1_versions(
+    lines: &TextLines<'_>,
+    region: &Range<usize>,
+    line: Option<&str>,
+    versions: Option<&LinePattern>,
+) -> Result<(), Fault> {
+    if line.is_none_or(str::is_ascii) && versions.is_none_or(LinePattern::is_ascii) {
+        return Ok(());
+    }
+    let is_meant = |text: &[u8]| {
+        line.is_some_and(|line| line.as_bytes() == text) || versions.is_some_and(|it| it.matches_active(text))
+    };
+    lines
+        .texts(region.start, region.end)
+        .filter(|text| !is_meant(text))
+        .try_for_each(|text| refuse_latin1(text, is_meant))
+}
+
 impl FileEdit for PartEdit {
     fn scope(&self) -> Option<&dyn PartScope> {
         Some(self)
@@ -103,7 +123,9 @@ impl FileEdit for PartEdit {
         edit_text(before, self.absent, self.create, |lines| match &self.part {
             ManagedPart::Line { line, versions } => {
                 self.require_single_section(lines, line.as_deref(), versions.as_ref())?;
-                self.edit_line(lines, self.region(lines), line.as_deref(), versions.as_ref())
+                let region = self.region(lines);
+                refuse_latin1_versions(lines, &region, line.as_deref(), versions.as_ref())?;
+                self.edit_line(lines, region, line.as_deref(), versions.as_ref())
             }
             ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
         })
@@ -473,6 +495,18 @@ mod tests {
         };
         assert_eq!(after(&utf16("a\r\nport=80\r\n")), utf16("a\r\nport=8080\r\n"));
         assert_eq!(port.new_version(Some(&utf16("port=8080"))), Ok(None));
+    }
+
+    #[test]
+    fn a_line_in_latin1_is_not_overlooked() {
+        let file = Some(&b"caf\xe9=1\nname=Ren\xe9\n"[..]);
+        let absent = PartEdit { absent: true, ..line("café=1") };
+        for edit in [absent, line("café=1"), version("café=2", "café="), matched("x=2", "^café=")] {
+            assert!(edit.new_version(file).unwrap_err().to_string().contains("Latin-1"), "{edit:?}");
+        }
+        let after = |edit: PartEdit| edit.new_version(file).unwrap().unwrap().after;
+        assert_eq!(after(version("name=René", "name=")), b"caf\xe9=1\nname=Ren\xc3\xa9\n");
+        assert_eq!(after(line("é")), b"caf\xe9=1\nname=Ren\xe9\n\xc3\xa9\n");
     }
 
     #[test]

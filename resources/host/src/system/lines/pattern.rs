@@ -48,6 +48,15 @@ impl LinePattern {
         expression.map(|expression| Self::Match(expression, RequiredText::of(text))).map_err(|error| error_line(&error))
     }
 
+    /// Whether the pattern is written in ASCII alone.
+    #[must_use]
+    pub fn is_ascii(&self) -> bool {
+        match self {
+            Self::Equal(text) | Self::Starts(text) => text.is_ascii(),
+            Self::Match(expression, _) | Self::ExactMatch(expression, _) => expression.as_str().is_ascii(),
+        }
+    }
+
     /// The same pattern without the special rule for comments.
     #[must_use]
     pub fn exact(self) -> Self {

@@ -80,13 +80,13 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
 
 /// Parses a moment of the past: an age such as `7d`, or a date with an optional time. Without an offset it is UTC.
 pub fn parse_past(text: &str) -> Result<SystemTime, String> {
-    if let Ok(age) = parse_seconds(text) {
-        return Ok(Clock::wall() - age);
-    }
     let in_utc = |_| jiff::tz::Offset::UTC.to_timestamp(text.trim_end_matches(" UTC").parse()?);
     let time = text.parse::<jiff::Timestamp>().or_else(in_utc);
-    time.and_then(SystemTime::try_from)
-        .map_err(|_| "expected an age such as 2h or 7d, or a time such as 2026-12-24T18:00Z".to_owned())
+    // The date comes first, because 20261224 is also a number of seconds.
+    let time = time.and_then(SystemTime::try_from).or_else(|_| parse_seconds(text).map(|age| Clock::wall() - age));
+    time.map_err(|_| {
+        "expected an age of up to a year, such as 2h or 7d, or a time such as 2026-12-24T18:00Z".to_owned()
+    })
 }
 
 /// A moment of the future for people, such as `2026-12-24 18:00 UTC (in 2 h)`.
@@ -108,4 +108,20 @@ pub fn local_second_of_week() -> u32 {
     let parts = [now.weekday().to_monday_zero_offset(), now.hour(), now.minute(), now.second()]
         .map(|part| u32::from(part.unsigned_abs()));
     ((parts[0] * 24 + parts[1]) * 60 + parts[2]) * 60 + parts[3]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_date_without_dashes_is_not_an_age() {
+        assert_eq!(parse_past("20261224").map(rfc3339).as_deref(), Ok("2026-12-24T00:00:00.000Z"));
+        for seconds in [3600, 31_536_000] {
+            let before = Clock::wall() - Duration::from_secs(seconds);
+            let time = parse_past(&seconds.to_string()).unwrap();
+            assert!(before <= time && time <= Clock::wall() - Duration::from_secs(seconds));
+        }
+        assert!(parse_past("367d").unwrap_err().contains("up to a year"));
+    }
 }

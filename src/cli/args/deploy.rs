@@ -365,7 +365,7 @@ pub enum OnQuestion {
     Recheck,
     /// Show the history of each host
     Events {
-        /// Show events since TIME: an age such as 7d, or a date
+        /// Show events since TIME: an age such as 7d, or a date in UTC
         #[arg(long, value_name = "TIME", value_parser = parse_past)]
         since: Option<SystemTime>,
         /// Show events of a `kind[name]`, a pattern, or an absolute path

@@ -332,7 +332,7 @@ pub struct EventsArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub agent: ReachArgs,
-    /// Show the history since TIME: an age such as 7d, or a date
+    /// Show the history since TIME: an age such as 7d, or a date in UTC
     #[arg(long, value_name = "TIME", value_parser = parse_past, conflicts_with = "follow")]
     pub since: Option<SystemTime>,
     /// Show the history for a `kind[name]`, a pattern, or a path

@@ -100,6 +100,9 @@ impl Bus {
 #[must_use]
 pub fn error_text(error: &zbus::Error) -> String {
     match error_reply(error) {
+        Some((name, _)) if name == "org.freedesktop.DBus.Error.InteractiveAuthorizationRequired" => {
+            "not allowed: this needs root or a polkit rule".to_owned()
+        }
         Some((name, "")) => name,
         Some((_, text)) => text.trim_end_matches('.').to_owned(),
         None => error.to_string(),

@@ -288,7 +288,7 @@ async fn is_read_only_if_whole(packed: &[u8]) {
     rig.converge(&[]).await.unwrap();
     assert_eq!(rig.0.read("to/tool-1.4/share/doc/readme").as_deref(), Some("read me\n"));
     let message = ArchiveRig::of(&packed[..packed.len() - 20]).fails(&[]).await;
-    assert!(message.starts_with("from: "), "{message}");
+    assert!(message.starts_with("from: ") && message.contains("truncated"), "{message}");
     let mut damaged = packed.to_vec();
     damaged[packed.len() / 2] ^= 1;
     ArchiveRig::of(&damaged).fails(&[]).await;

@@ -1,10 +1,13 @@
 //! A reader that counts what it takes, within limits.
 
+use std::error::Error;
 use std::io::{self, Read};
 
 use mgmt_engine::resource::Fault;
 
 use crate::kinds::archive::member::RawMember;
+
+const TRUNCATED: &str = "the archive is truncated";
 
 /// Receives a member, and reads as much of its contents as it needs.
 pub(super) type MemberVisitor<'a> = &'a mut dyn FnMut(&RawMember, &mut dyn Read) -> Result<(), Fault>;
@@ -12,9 +15,18 @@ pub(super) type MemberVisitor<'a> = &'a mut dyn FnMut(&RawMember, &mut dyn Read)
 /// A readable fault for a read error.
 pub(super) fn read_fault(error: &io::Error) -> Fault {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => Fault::new("the archive is truncated"),
+        io::ErrorKind::UnexpectedEof => Fault::new(TRUNCATED),
         _ => Fault::new(format!("cannot read the archive: {error}")),
     }
+}
+
+/// Each decoder has its own words for input that ends early.
+fn name_truncation(error: io::Error) -> io::Error {
+    let outermost: &(dyn Error + 'static) = &error;
+    let is_truncated = std::iter::successors(Some(outermost), |&error| error.source())
+        .filter_map(|error| error.downcast_ref::<io::Error>())
+        .any(|error| error.kind() == io::ErrorKind::UnexpectedEof);
+    if is_truncated { io::Error::new(io::ErrorKind::UnexpectedEof, TRUNCATED) } else { error }
 }
 
 /// Limits the total number of decoded bytes, and ends the reading when `stopped` returns true.
@@ -46,7 +58,7 @@ impl<R: Read> Read for LimitedReader<'_, R> {
         if (self.limit.stopped)() {
             return Err(io::Error::other("stopped"));
         }
-        let count = self.inner.read(buffer)?;
+        let count = self.inner.read(buffer).map_err(name_truncation)?;
         let bytes_left = self.limit.bytes_left.get().checked_sub(count as u64);
         self.limit.bytes_left.set(bytes_left.ok_or_else(|| {
             io::Error::other(format!("it unpacks to more than bytes_max ({} bytes)", self.limit.bytes_max))

@@ -312,7 +312,7 @@ impl Resource for Cron {
             return Err(Fault::new(missing));
         }
         if manager.is_disconnected() {
-            return Ok(CheckResult::not_ready("systemd, which is not running"));
+            return Ok(CheckResult::not_ready("systemd to reconnect to D-Bus"));
         }
         if let Err(fault) = self.check_user().await {
             return editing::fail_or_unknown(context, fault);

@@ -29,6 +29,10 @@ impl FileEdit for ReplaceEdit {
         let before = before.ok_or_else(|| Fault::missing(MISSING_FILE))?;
         let encoding = TextEncoding::detect(before);
         let text = encoding.decode(before)?;
+        for limit in self.below.iter().chain(&self.above).filter(|limit| !limit.is_ascii()) {
+            let is_limit = |line: &[u8]| line.starts_with(limit.as_bytes());
+            lines_of(&text).filter(|line| !is_limit(line)).try_for_each(|line| refuse_latin1(line, is_limit))?;
+        }
         let after = self.replace(&text)?;
         if after == *text {
             refuse_latin1(&text, |converted| self.replace(converted).is_ok_and(|after| after != converted))?;
@@ -153,6 +157,8 @@ mod tests {
         let edit = ReplaceEdit { substitution, below: None, above: None };
         assert!(edit.new_version(Some(b"caf\xe9\n")).unwrap_err().to_string().contains("Latin-1"));
         assert_eq!(edit.new_version(Some(b"th\xc3\xa9\nRen\xe9\n")), Ok(None));
+        let limited = ReplaceEdit { above: Some("René".to_owned()), ..edit };
+        assert!(limited.new_version(Some(b"Ren\xe9\ncaf\xc3\xa9\n")).unwrap_err().to_string().contains("Latin-1"));
     }
 
     #[test]

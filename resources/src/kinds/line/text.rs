@@ -55,6 +55,20 @@ pub(super) enum InsertPosition {
     Before(String),
 }
 
+impl InsertPosition {
+    /// Fails if the file has the line that the position refers to in Latin-1.
+    fn refuse_latin1_anchor(&self, lines: &TextLines<'_>) -> Result<(), Fault> {
+        let anchor = match self {
+            Self::End => return Ok(()),
+            Self::Below(text) | Self::After(text) | Self::Above(text) | Self::Before(text) => {
+                &LinePattern::Starts(text.clone())
+            }
+            Self::BelowMatch(pattern) => pattern,
+        };
+        refuse_latin1_versions(lines, &(0..lines.count()), None, Some(anchor))
+    }
+}
+
 impl ManagedPart {
     /// A block, with marker lines made from `marker`.
     pub(super) fn block(text: &str, marker: &str) -> Result<Self, ParamProblem> {
@@ -120,14 +134,20 @@ impl FileEdit for PartEdit {
     }
 
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
-        edit_text(before, self.absent, self.create, |lines| match &self.part {
-            ManagedPart::Line { line, versions } => {
-                self.require_single_section(lines, line.as_deref(), versions.as_ref())?;
-                let region = self.region(lines);
-                refuse_latin1_versions(lines, &region, line.as_deref(), versions.as_ref())?;
-                self.edit_line(lines, region, line.as_deref(), versions.as_ref())
+        edit_text(before, self.absent, self.create, |lines| {
+            self.position.refuse_latin1_anchor(lines)?;
+            match &self.part {
+                ManagedPart::Line { line, versions } => {
+                    self.require_single_section(lines, line.as_deref(), versions.as_ref())?;
+                    let region = self.region(lines);
+                    refuse_latin1_versions(lines, &region, line.as_deref(), versions.as_ref())?;
+                    self.edit_line(lines, region, line.as_deref(), versions.as_ref())
+                }
+                ManagedPart::Block { lines: wanted, begin, end } => {
+                    refuse_latin1_versions(lines, &(0..lines.count()), Some(begin), None)?;
+                    self.edit_block(lines, wanted, begin, end)
+                }
             }
-            ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
         })
     }
 
@@ -501,9 +521,13 @@ mod tests {
     fn a_line_in_latin1_is_not_overlooked() {
         let file = Some(&b"caf\xe9=1\nname=Ren\xe9\n"[..]);
         let absent = PartEdit { absent: true, ..line("café=1") };
-        for edit in [absent, line("café=1"), version("café=2", "café="), matched("x=2", "^café=")] {
+        let above = PartEdit { position: InsertPosition::Above("café=".into()), ..line("x=1") };
+        for edit in [absent, above, line("café=1"), version("café=2", "café="), matched("x=2", "^café=")] {
             assert!(edit.new_version(file).unwrap_err().to_string().contains("Latin-1"), "{edit:?}");
         }
+        let block = text(ManagedPart::block("x", "# {} café").unwrap());
+        let marked = block.new_version(Some(b"# BEGIN caf\xe9\nx\n# END caf\xe9\n"));
+        assert!(marked.unwrap_err().to_string().contains("Latin-1"));
         let after = |edit: PartEdit| edit.new_version(file).unwrap().unwrap().after;
         assert_eq!(after(version("name=René", "name=")), b"caf\xe9=1\nname=Ren\xc3\xa9\n");
         assert_eq!(after(line("é")), b"caf\xe9=1\nname=Ren\xe9\n\xc3\xa9\n");

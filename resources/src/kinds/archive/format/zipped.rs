@@ -88,7 +88,7 @@ fn seconds_since_1970(time: &DateTime) -> i64 {
 fn zip_fault(error: &ZipError) -> Fault {
     match error {
         ZipError::Io(error) => read_fault(error),
-        ZipError::InvalidArchive(why) => Fault::new(format!("the archive is truncated or corrupt: {why}")),
+        ZipError::InvalidArchive(_) => Fault::new("the archive is truncated or corrupt"),
         other => Fault::new(format!("cannot read the archive: {other}")),
     }
 }

@@ -24,8 +24,8 @@ save_dependencies() {
   mkdir -p "${kept%/*}"
   copy=$(mktemp --directory "$kept.XXXXXX")
   tuple=$(rustc --print host-tuple)
-  (cd "$TARGET" && cp --archive --parents {.,"$tuple"}/debug/build "$copy")
-  # `cargo clean` does not take the target from .cargo/config.toml.
+  (cd "$TARGET" && cp --archive --parents CACHEDIR.TAG {.,"$tuple"}/debug/build "$copy")
+  # `cargo clean` needs the tag, and does not take the target from .cargo/config.toml.
   cargo clean --locked --quiet --workspace --target "$tuple" --target-dir "$copy"
   [[ -z $(find "$copy" -path '*/debug/build/mgmt*/*' -print -quit) ]] || die "cargo clean left workspace crates in $copy"
   mv --no-target-directory "$copy" "$kept"

@@ -6,8 +6,10 @@ use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 #[test]
 fn an_agent_that_restarts_on_a_full_disk_keeps_repairing_its_version() {
     needs!(LIGHT, SYSTEMD_NEEDS);
+    // A deploy needs room for a copy of the program, which is large if it is unoptimized.
     let host = SystemdHost::with_service(
-        "mkdir -p /var/lib/mgmt; mount -t tmpfs -o size=300m,mode=755 none /var/lib/mgmt",
+        "size=$(($(stat -Lc %s /usr/local/bin/mgmt) + (256 << 20)))
+        mkdir -p /var/lib/mgmt; mount -t tmpfs -o size=$size,mode=755 none /var/lib/mgmt",
         "resources: {}",
     );
     // A running agent would restart itself for these settings, and the stop could interrupt its creation of the mesh.

@@ -203,3 +203,21 @@ fn a_rollback_refreshes_only_the_units_that_the_deploy_refreshed() {
     one_host_site::deploy(&host, &graph.replace("one", "two")).shows(5, &["the check failed", "rolled back"]);
     assert_eq!((run(), &*host.sh("cat /srv/loaded")), (before, "twoone"));
 }
+
+#[test]
+fn crashes_that_systemd_hides_restart_the_soak_and_the_third_rolls_back() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let host = one_host_site::deploying_host();
+    host.write("/etc/systemd/system/app.service", "[Service]\nExecStart=/bin/sh /srv/app.sh\nRestart=always\n");
+    let deploy = |script: &str| {
+        let file = format!("{{path: /srv/app.sh, content: '{script}', notify: ['svc[app]']}}");
+        let resources = format!("resources:\n  file: [{file}]\n  svc: [{{name: app, state: running}}]\n");
+        host.write("/srv/site/graph.yaml", &format!("{}{resources}", one_host_site::DEPLOY_POLICY));
+        host.deploy_site("--soak 7s")
+    };
+    deploy("sleep 2; exit 0").expect_code(0);
+    deploy("mkdir /srv/crashed || exec sleep infinity; sleep 2; exit 1").expect_code(0);
+    assert_eq!(host.sh("systemctl show --value -p NRestarts app"), "1\n");
+    // Only one crash falls within the first soak.
+    deploy("sleep 4; exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
+}

@@ -7,6 +7,7 @@
 
 mod calls;
 mod changed_files;
+mod crashes;
 mod follow;
 pub mod journal;
 mod manager;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::failure::Failure;
+use mgmt_base::wording::RecordedDrift;
 use mgmt_engine::resource::CheckEffect;
 use mgmt_host::safety::restarts::ServiceDrain as _;
 use mgmt_host::safety::restore_point::interrupted_units;
@@ -67,6 +68,20 @@ impl ChangedHost {
         let graph = self.0.engine.graph();
         let observes = |number: usize| graph.vertices()[number].resource.traits().check_effect == CheckEffect::Observes;
         self.0.engine.recheck(|id, _| graph.number(id).is_some_and(observes));
+    }
+
+    /// The services that crashed since the last call, among those that mgmt changed at `changed_since` or later. systemd
+    /// restarts them by itself, so the engine reports no repair.
+    pub(in crate::run) fn take_crashes(&self, changed_since: Instant) -> Vec<(String, RecordedDrift)> {
+        let systemd = &self.0.host.systemd;
+        let mut units = Vec::new();
+        for (manager, session) in [(systemd.system(), false), (systemd.session(), true)] {
+            let crashed = manager.take_crashes(changed_since.into_std());
+            units.extend(crashed.iter().map(|unit| exclusive_name(unit, session)));
+        }
+        let index = self.0.records.index();
+        let service_of = |unit: &String| index.resources.iter().find(|it| it.object.as_deref() == Some(unit));
+        units.iter().filter_map(service_of).map(|it| (it.id.0.to_string(), RecordedDrift::ServiceFailed)).collect()
     }
 
     /// Returns whether the agent is about to restart. A binary that is not usable is replaced by the old one.

@@ -53,6 +53,8 @@ struct DeployExecutor {
     follower: SiteFollower,
     /// The number of repairs before the trial, if this process has begun it.
     changes_before: Option<u64>,
+    /// When this process last loaded a version, or else started.
+    loaded_at: Instant,
     /// The resources with a window or a period of which the version changes only a source file.
     with_new_sources: BTreeSet<Id>,
     /// The events of the engine, during a trial.
@@ -80,6 +82,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         follower: SiteFollower::new(Arc::clone(&control)),
         changes_before: None,
         with_new_sources: BTreeSet::new(),
+        loaded_at: start,
         events: None,
         report_at: start,
         sample_cost: Duration::ZERO,
@@ -326,6 +329,7 @@ impl DeployExecutor {
     async fn load_for_verification(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
         let (control, old_graph) = (&self.control, self.control.engine.graph());
         self.changes_before = Some(control.counters.changes());
+        self.loaded_at = Instant::now();
         // The machine plans each version again right before it claims the permit.
         self.planned_access.clear();
         let loaded = control.deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
@@ -396,9 +400,13 @@ impl DeployExecutor {
         }
         let events = self.events.get_or_insert_with(|| control.events().follow(0).1);
         while let Ok(event) = events.try_recv() {
-            let stopped = stopped_service(&event);
-            sample.stopped.extend(stopped.filter(|(service, _)| !verification.baseline.ignores(service)));
+            sample.stopped.extend(stopped_service(&event));
         }
+        // Before the soak, a service may crash because something that it needs has not been applied yet.
+        if deploys.state().stage() == Some(ChangeStage::Soaking) {
+            sample.stopped.extend(self.host.take_crashes(self.loaded_at));
+        }
+        sample.stopped.retain(|(service, _)| !verification.baseline.ignores(service));
         self.sample_cost = start.elapsed();
         (sample, offer)
     }

@@ -229,7 +229,11 @@ impl SignalListener {
                 let Some(path) = header.path() else { return SignalEffect::Nothing };
                 match body.deserialize::<(&str, BTreeMap<&str, Variant<'_>>, Vec<&str>)>() {
                     // Each change is also reported for the interface of the unit's type.
-                    Ok((interface, ..)) if interface != UNIT_INTERFACE => {}
+                    Ok((interface, properties, _)) if interface != UNIT_INTERFACE => {
+                        if let Some(Variant::Str(result)) = properties.get("Result") {
+                            self.registry.handle_result(path.as_str(), result);
+                        }
+                    }
                     Ok((_, properties, _)) => {
                         self.registry.handle_change(path.as_str(), UnitStateDigest::from_signal(&properties).as_ref())
                     }

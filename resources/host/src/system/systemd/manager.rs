@@ -168,6 +168,13 @@ impl ServiceManager {
         self.registry.failed_parts()
     }
 
+    /// The subscribed services that crashed since the last call, and that systemd restarts by itself. Includes only those
+    /// that their subscriber changed at `changed_since` or later. Makes no call.
+    #[must_use]
+    pub fn take_crashes(&self, changed_since: std::time::Instant) -> Vec<String> {
+        self.registry.take_crashes(changed_since)
+    }
+
     /// Suppresses events for a subscriber while it changes the unit itself, until the returned value is dropped. What
     /// the subscriber reads last before the drop counts as seen.
     pub fn mute(&self, subscriber: SubscriberId) -> EventMute {

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use mgmt_engine::resource::Signal;
 
+use crate::system::systemd::crashes::CrashTracker;
 use crate::system::systemd::parts::{FailedPart, UnitParts};
 use crate::system::systemd::unit::{self, ActiveState, SystemdUnit, UnitStateDigest};
 
@@ -34,6 +36,17 @@ struct Inner {
     waiting: BTreeMap<String, Vec<oneshot::Sender<String>>>,
 }
 
+impl Inner {
+    /// Visits the subscriptions to the unit at this path.
+    fn for_each_at(&mut self, path: &str, mut visit: impl FnMut(&mut Subscription)) {
+        for number in self.by_path.get(path).into_iter().flatten() {
+            if let Some(subscription) = self.subscriptions.get_mut(number) {
+                visit(subscription);
+            }
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Subscription {
     signal: Signal,
@@ -53,6 +66,7 @@ struct Subscription {
     will_read: bool,
     /// The last state that an event reported during such an operation.
     missed_state: Option<UnitStateDigest>,
+    crashes: CrashTracker,
 }
 
 /// The states in which a subscriber keeps a unit, each as one word: whether it runs, and whether it starts at boot. `None`
@@ -171,6 +185,7 @@ impl UnitSubscriptions {
             mute_count: 0,
             will_read: false,
             missed_state: None,
+            crashes: CrashTracker::default(),
         };
         inner.subscriptions.insert(number, subscription);
         UnitSubscription { registry: Arc::clone(self), number }
@@ -272,6 +287,7 @@ impl UnitSubscriptions {
     pub(super) fn mute(self: &Arc<Self>, subscriber: SubscriberId) -> EventMute {
         if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
             (subscription.mute_count, subscription.will_read) = (subscription.mute_count + 1, true);
+            subscription.crashes.record_change(Instant::now());
         }
         EventMute { registry: Arc::clone(self), subscriber }
     }
@@ -279,7 +295,9 @@ impl UnitSubscriptions {
     /// Handles an event for the unit at this path. `now` is the new state, if the event reports it completely.
     pub(super) fn handle_change(&self, path: &str, state: Option<&UnitStateDigest>) {
         if let Some(state) = state {
-            self.lock().parts.record_event(path, state.active);
+            let mut inner = self.lock();
+            inner.parts.record_event(path, state.active);
+            inner.for_each_at(path, |subscription| subscription.crashes.record_state(state));
         }
         self.raise_matching(path, |subscription| match state {
             Some(state) if subscription.mute_count > 0 => {
@@ -289,6 +307,18 @@ impl UnitSubscriptions {
             Some(state) => subscription.seen_state.as_ref() != Some(state),
             None => true,
         });
+    }
+
+    /// Handles an event that reports the `Result` of the unit at this path.
+    pub(super) fn handle_result(&self, path: &str, result: &str) {
+        self.lock().for_each_at(path, |subscription| subscription.crashes.record_result(result));
+    }
+
+    /// The subscribed names of the services that have crashed: see [`CrashTracker::take_crash`].
+    pub(super) fn take_crashes(&self, changed_since: Instant) -> Vec<String> {
+        let mut inner = self.lock();
+        let subscriptions = inner.subscriptions.values_mut();
+        subscriptions.filter_map(|it| it.crashes.take_crash(changed_since).then(|| it.name.clone())).collect()
     }
 
     /// The names under which the unit at this path is subscribed, unless a subscriber is changing the unit itself.
@@ -313,19 +343,12 @@ impl UnitSubscriptions {
     }
 
     fn raise_matching(&self, path: &str, mut is_affected: impl FnMut(&mut Subscription) -> bool) {
-        let signals: Vec<Signal> = {
-            let inner = &mut *self.lock();
-            let numbers = inner.by_path.get(path).into_iter().flatten();
-            let mut signals = Vec::new();
-            for number in numbers {
-                if let Some(subscription) = inner.subscriptions.get_mut(number)
-                    && is_affected(subscription)
-                {
-                    signals.push(subscription.signal.clone());
-                }
+        let mut signals = Vec::new();
+        self.lock().for_each_at(path, |subscription| {
+            if is_affected(subscription) {
+                signals.push(subscription.signal.clone());
             }
-            signals
-        };
+        });
         Signal::raise_all(&signals);
     }
 

@@ -194,11 +194,16 @@ impl UnitStateDigest {
     }
 
     /// Leaves out the last run of an inactive unit, because systemd may forget it at any time.
-    fn new(active: ActiveState, sub_state: String, invocation_id: String, job: Option<u32>) -> Self {
+    pub(super) fn new(active: ActiveState, sub_state: String, invocation_id: String, job: Option<u32>) -> Self {
         match active {
             ActiveState::Inactive => Self { active, sub_state: String::new(), invocation_id: String::new(), job },
             _ => Self { active, sub_state, invocation_id, job },
         }
+    }
+
+    /// The invocation ID of the run that has ended, if systemd is about to restart the service by itself.
+    pub(super) fn run_before_restart(&self) -> Option<&str> {
+        self.sub_state.starts_with("auto-restart").then_some(&self.invocation_id)
     }
 
     /// Reads the properties in an event. `None` if the event does not contain all of them.

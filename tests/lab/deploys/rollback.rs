@@ -220,4 +220,7 @@ fn crashes_that_systemd_hides_restart_the_soak_and_the_third_rolls_back() {
     assert_eq!(host.sh("systemctl show --value -p NRestarts app"), "1\n");
     // Only one crash falls within the first soak.
     deploy("sleep 4; exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
+    // The first soak would end while the service is down.
+    host.write("/etc/systemd/system/app.service.d/slow.conf", "[Service]\nRestartSec=10\n");
+    deploy("exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
 }

@@ -87,6 +87,11 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     write_service(&hosts, "3");
     hosts.expect(APPLY, 1, &["stopped during verification"]);
     a.sh("grep -q 'sleep 3' /etc/systemd/system/app.service");
+
+    // Until systemd restarts it, the crashed service is not a failed unit.
+    a.write("/etc/systemd/system/app.service.d/restart.conf", "[Service]\nRestart=on-failure\nRestartSec=1h\n");
+    write_service(&hosts, "4");
+    hosts.expect(&format!("{APPLY} --soak 30s"), 1, &["stopped during verification"]);
 }
 
 #[test]

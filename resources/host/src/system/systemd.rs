@@ -24,6 +24,7 @@ use crate::system::system_info::SystemInfo;
 use crate::system::watches::FileWatches;
 
 pub use calls::LinkChange;
+pub use crashes::ServiceCrash;
 pub use manager::JobType;
 pub use manager::{ServiceManager, UnitProperty};
 pub use parts::FailedPart;

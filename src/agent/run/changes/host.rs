@@ -14,6 +14,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::change::account_changes;
+use crate::change::machine::VerificationSample;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::selector::ResourceSelector;
@@ -70,18 +71,29 @@ impl ChangedHost {
         self.0.engine.recheck(|id, _| graph.number(id).is_some_and(observes));
     }
 
-    /// The services that crashed since the last call, among those that mgmt changed at `changed_since` or later. systemd
-    /// restarts them by itself, so the engine reports no repair.
-    pub(in crate::run) fn take_crashes(&self, changed_since: Instant) -> Vec<(String, RecordedDrift)> {
+    /// Adds to a sample the crashes of the services that mgmt changed at `changed_since` or later. systemd restarts them
+    /// by itself, so the engine reports no repair, and considers them OK in the meantime.
+    pub(in crate::run) fn add_crashes(
+        &self,
+        sample: &mut VerificationSample,
+        changed_since: Instant,
+        ignores: impl Fn(&str) -> bool,
+    ) {
         let systemd = &self.0.host.systemd;
-        let mut units = Vec::new();
-        for (manager, session) in [(systemd.system(), false), (systemd.session(), true)] {
-            let crashed = manager.take_crashes(changed_since.into_std());
-            units.extend(crashed.iter().map(|unit| exclusive_name(unit, session)));
-        }
         let index = self.0.records.index();
-        let service_of = |unit: &String| index.resources.iter().find(|it| it.object.as_deref() == Some(unit));
-        units.iter().filter_map(service_of).map(|it| (it.id.0.to_string(), RecordedDrift::ServiceFailed)).collect()
+        for (manager, session) in [(systemd.system(), false), (systemd.session(), true)] {
+            for crash in manager.take_crashes(changed_since) {
+                let object = exclusive_name(&crash.unit, session);
+                let resource = index.resources.iter().find(|it| it.object.as_deref() == Some(&object));
+                let Some(service) = resource.map(|it| it.id.0.to_string()).filter(|it| !ignores(it)) else { continue };
+                if let Some(health) = sample.health.as_mut().filter(|_| crash.is_down) {
+                    health.unsettled = Some(format!("{service} crashed, and systemd has not restarted it yet"));
+                }
+                if crash.is_new {
+                    sample.stopped.push((service, RecordedDrift::ServiceFailed));
+                }
+            }
+        }
     }
 
     /// Returns whether the agent is about to restart. A binary that is not usable is replaced by the old one.

@@ -372,12 +372,16 @@ impl LocalChange {
         let refusal = judged.conditions_with(Grade::Critical).next().map(ToString::to_string);
         let mut stopped = control.records.change_log.take_stopped();
         stopped.retain(|(service, _)| !open.ignores(service));
-        VerificationSample {
+        let mut sample = VerificationSample {
             refusal: self.operator_objection().or(refusal),
             health: ResourceHealth::judge(&health.facts, true),
             stopped,
             login: open.login_verdict(&BootMoment::now()),
+        };
+        if let Some(opened_at) = control.records.change_log.opened_at() {
+            self.host.add_crashes(&mut sample, opened_at, |service| open.ignores(service));
         }
+        sample
     }
 
     async fn run_checks(&mut self, open: &OpenApply) -> Result<(), String> {

@@ -400,13 +400,13 @@ impl DeployExecutor {
         }
         let events = self.events.get_or_insert_with(|| control.events().follow(0).1);
         while let Ok(event) = events.try_recv() {
-            sample.stopped.extend(stopped_service(&event));
+            let stopped = stopped_service(&event);
+            sample.stopped.extend(stopped.filter(|(service, _)| !verification.baseline.ignores(service)));
         }
         // Before the soak, a service may crash because something that it needs has not been applied yet.
         if deploys.state().stage() == Some(ChangeStage::Soaking) {
-            sample.stopped.extend(self.host.take_crashes(self.loaded_at));
+            self.host.add_crashes(&mut sample, self.loaded_at, |service| verification.baseline.ignores(service));
         }
-        sample.stopped.retain(|(service, _)| !verification.baseline.ignores(service));
         self.sample_cost = start.elapsed();
         (sample, offer)
     }

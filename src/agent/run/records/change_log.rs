@@ -10,6 +10,7 @@ use mgmt_engine::resource::Cause;
 use mgmt_host::HostServices;
 use mgmt_resources::traits::Subject;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::kinds::subject_of;
 
@@ -22,6 +23,7 @@ pub(in crate::run) fn stopped_service(event: &EventRecord) -> Option<(String, Re
 
 #[derive(Default)]
 struct Entries {
+    opened_at: Option<Instant>,
     changed: BTreeSet<Id>,
     /// For each resource, how often it failed without a retry being due, and its first fault.
     failed: BTreeMap<Id, (u32, String)>,
@@ -34,7 +36,7 @@ pub(in crate::run) struct ChangeLog(Mutex<Option<Entries>>);
 impl ChangeLog {
     /// Starts an empty log. From now on, a started service has to prove that it keeps running.
     pub(in crate::run) fn open(&self, host: &HostServices) {
-        *self.0.lock() = Some(Entries::default());
+        *self.0.lock() = Some(Entries { opened_at: Some(Instant::now()), ..Entries::default() });
         host.safety.set_verifying(true);
     }
 
@@ -59,6 +61,10 @@ impl ChangeLog {
 
     fn read<T: Default>(&self, read: impl FnOnce(&mut Entries) -> T) -> T {
         self.0.lock().as_mut().map(read).unwrap_or_default()
+    }
+
+    pub(in crate::run) fn opened_at(&self) -> Option<Instant> {
+        self.read(|entries| entries.opened_at)
     }
 
     pub(in crate::run) fn changed(&self) -> BTreeSet<Id> {

@@ -3,9 +3,20 @@
 //! It follows the events, because a read can miss a crash: by default, systemd restarts the service after 100 ms, and
 //! then resets its `Result`.
 
-use std::time::Instant;
+use tokio::time::Instant;
 
 use crate::system::systemd::unit::UnitStateDigest;
+
+/// A service that has crashed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceCrash {
+    /// The name that was subscribed.
+    pub unit: String,
+    /// Whether this crash is reported for the first time.
+    pub is_new: bool,
+    /// Whether systemd has yet to restart the service.
+    pub is_down: bool,
+}
 
 /// The crashes of one subscribed service.
 #[derive(Debug, Default)]
@@ -17,6 +28,7 @@ pub(super) struct CrashTracker {
     /// The invocation ID of the last run that crashed.
     crashed_run: Option<String>,
     has_new_crash: bool,
+    is_down: bool,
 }
 
 impl CrashTracker {
@@ -31,18 +43,25 @@ impl CrashTracker {
     }
 
     pub(super) fn record_state(&mut self, state: &UnitStateDigest) {
-        if let Some(run) = state.run_before_restart()
-            && self.has_failed
-            && self.crashed_run.as_deref() != Some(run)
-        {
-            self.crashed_run = Some(run.to_owned());
+        let crashed_run = state.run_before_restart().filter(|_| self.has_failed);
+        self.is_down = crashed_run.is_some();
+        if self.is_down && self.crashed_run.as_deref() != crashed_run {
+            self.crashed_run = crashed_run.map(str::to_owned);
             self.has_new_crash = true;
         }
     }
 
-    /// Whether the service crashed since the last call, after a change that began at `changed_since` or later.
-    pub(super) fn take_crash(&mut self, changed_since: Instant) -> bool {
-        std::mem::take(&mut self.has_new_crash) && self.changed_at >= Some(changed_since)
+    /// Records that events may have been lost, such as that of a restart.
+    pub(super) const fn record_gap(&mut self) {
+        self.is_down = false;
+    }
+
+    /// The last crash, if it is new or the service is still down, and if the subscriber changed the unit at
+    /// `changed_since` or later.
+    pub(super) fn take_crash(&mut self, unit: &str, changed_since: Instant) -> Option<ServiceCrash> {
+        let is_new = std::mem::take(&mut self.has_new_crash);
+        let is_relevant = (is_new || self.is_down) && self.changed_at >= Some(changed_since);
+        is_relevant.then(|| ServiceCrash { unit: unit.to_owned(), is_new, is_down: self.is_down })
     }
 }
 
@@ -53,42 +72,50 @@ mod tests {
     use super::*;
     use crate::system::systemd::unit::ActiveState;
 
-    /// The events of a run that ends with this result, and of the start of the next run.
     fn end_run(tracker: &mut CrashTracker, run: &str, result: &str) {
         tracker.record_result(result);
-        for sub_state in ["auto-restart", "auto-restart-queued"] {
-            tracker.record_state(&UnitStateDigest::new(ActiveState::Activating, sub_state.into(), run.into(), None));
-        }
+        tracker.record_state(&UnitStateDigest::new(ActiveState::Activating, "auto-restart".into(), run.into(), None));
+    }
+
+    fn restart(tracker: &mut CrashTracker, run: &str) {
         tracker.record_result("success");
-        tracker.record_state(&UnitStateDigest::new(ActiveState::Active, "running".into(), "next".into(), None));
+        tracker.record_state(&UnitStateDigest::new(ActiveState::Active, "running".into(), run.into(), None));
+    }
+
+    fn crash(is_new: bool, is_down: bool) -> Option<ServiceCrash> {
+        Some(ServiceCrash { unit: "app".to_owned(), is_new, is_down })
     }
 
     #[test]
-    fn a_crash_counts_once_and_a_clean_exit_does_not() {
+    fn a_crash_is_new_once_and_a_clean_exit_is_none() {
         let start = Instant::now();
         let mut tracker = CrashTracker::default();
         tracker.record_change(start);
         end_run(&mut tracker, "a", "success");
-        assert!(!tracker.take_crash(start));
+        assert_eq!(tracker.take_crash("app", start), None);
+        restart(&mut tracker, "b");
         end_run(&mut tracker, "b", "exit-code");
-        assert!(tracker.take_crash(start));
+        assert_eq!(tracker.take_crash("app", start), crash(true, true));
         end_run(&mut tracker, "b", "exit-code");
-        assert!(!tracker.take_crash(start));
+        assert_eq!(tracker.take_crash("app", start), crash(false, true));
+        restart(&mut tracker, "c");
+        assert_eq!(tracker.take_crash("app", start), None);
         end_run(&mut tracker, "c", "signal");
-        assert!(tracker.take_crash(start));
+        restart(&mut tracker, "d");
+        assert_eq!(tracker.take_crash("app", start), crash(true, false));
     }
 
     #[test]
     fn only_a_crash_after_a_recent_change_counts() {
         let start = Instant::now();
-        let later = start + Duration::from_secs(1);
         let mut tracker = CrashTracker::default();
         end_run(&mut tracker, "a", "exit-code");
-        assert!(!tracker.take_crash(start));
+        assert_eq!(tracker.take_crash("app", start), None);
         end_run(&mut tracker, "b", "exit-code");
         tracker.record_change(start);
-        assert!(!tracker.take_crash(start));
+        restart(&mut tracker, "c");
+        assert_eq!(tracker.take_crash("app", start), None);
         end_run(&mut tracker, "c", "exit-code");
-        assert!(!tracker.take_crash(later));
+        assert_eq!(tracker.take_crash("app", start + Duration::from_secs(1)), None);
     }
 }

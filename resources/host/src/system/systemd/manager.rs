@@ -10,7 +10,7 @@ use mgmt_engine::resource::{Fault, Signal, StopSignal, Urgency};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch as latest};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use zbus::export::serde::Serialize;
 use zbus::{Connection, DynamicType, Message, ObjectPath, Variant};
 
@@ -19,6 +19,7 @@ use crate::system::systemd::calls::{
     LinkChange, MANAGER_INTERFACE, ManagerCalls, PENDING_CALLS_MAX, SYSTEMD_PATH, unreadable_reply,
 };
 use crate::system::systemd::changed_files;
+use crate::system::systemd::crashes::ServiceCrash;
 use crate::system::systemd::follow::{BusState, SignalListener};
 use crate::system::systemd::parts::FailedPart;
 use crate::system::systemd::registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription, UnitSubscriptions};
@@ -168,10 +169,10 @@ impl ServiceManager {
         self.registry.failed_parts()
     }
 
-    /// The subscribed services that crashed since the last call, and that systemd restarts by itself. Includes only those
-    /// that their subscriber changed at `changed_since` or later. Makes no call.
+    /// The subscribed services that crashed since the last call or are still down, and that systemd restarts by itself.
+    /// Includes only those that their subscriber changed at `changed_since` or later. Makes no call.
     #[must_use]
-    pub fn take_crashes(&self, changed_since: std::time::Instant) -> Vec<String> {
+    pub fn take_crashes(&self, changed_since: Instant) -> Vec<ServiceCrash> {
         self.registry.take_crashes(changed_since)
     }
 

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use mgmt_engine::resource::Signal;
 
-use crate::system::systemd::crashes::CrashTracker;
+use crate::system::systemd::crashes::{CrashTracker, ServiceCrash};
 use crate::system::systemd::parts::{FailedPart, UnitParts};
 use crate::system::systemd::unit::{self, ActiveState, SystemdUnit, UnitStateDigest};
 
@@ -314,11 +314,9 @@ impl UnitSubscriptions {
         self.lock().for_each_at(path, |subscription| subscription.crashes.record_result(result));
     }
 
-    /// The subscribed names of the services that have crashed: see [`CrashTracker::take_crash`].
-    pub(super) fn take_crashes(&self, changed_since: Instant) -> Vec<String> {
-        let mut inner = self.lock();
-        let subscriptions = inner.subscriptions.values_mut();
-        subscriptions.filter_map(|it| it.crashes.take_crash(changed_since).then(|| it.name.clone())).collect()
+    /// See [`CrashTracker::take_crash`].
+    pub(super) fn take_crashes(&self, changed_since: Instant) -> Vec<ServiceCrash> {
+        self.lock().subscriptions.values_mut().filter_map(|it| it.crashes.take_crash(&it.name, changed_since)).collect()
     }
 
     /// The names under which the unit at this path is subscribed, unless a subscriber is changing the unit itself.
@@ -354,6 +352,7 @@ impl UnitSubscriptions {
 
     /// Raises all subscribers, because events were lost.
     pub(super) fn raise_all(&self) {
+        self.lock().subscriptions.values_mut().for_each(|subscription| subscription.crashes.record_gap());
         let signals: Vec<Signal> =
             self.lock().subscriptions.values().map(|subscription| subscription.signal.clone()).collect();
         Signal::raise_all(&signals);

@@ -215,9 +215,9 @@ fn crashes_that_systemd_hides_restart_the_soak_and_the_third_rolls_back() {
         host.write("/srv/site/graph.yaml", &format!("{}{resources}", one_host_site::DEPLOY_POLICY));
         host.deploy_site("--soak 7s")
     };
-    deploy("sleep 2; exit 0").expect_code(0);
     deploy("mkdir /srv/crashed || exec sleep infinity; sleep 2; exit 1").expect_code(0);
     assert_eq!(host.sh("systemctl show --value -p NRestarts app"), "1\n");
+    deploy("sleep 2; exit 0").expect_code(0);
     // Only one crash falls within the first soak.
     deploy("sleep 4; exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
     // The first soak would end while the service is down.

@@ -65,7 +65,15 @@ impl InsertPosition {
             }
             Self::BelowMatch(pattern) => pattern,
         };
-        refuse_latin1_versions(lines, &(0..lines.count()), None, Some(anchor))
+        if anchor.is_ascii() {
+            return Ok(());
+        }
+        // Unlike a version of the line, an anchor may be a comment.
+        let is_anchor = |text: &[u8]| anchor.matches(text);
+        lines
+            .texts(0, lines.count())
+            .filter(|text| !is_anchor(text))
+            .try_for_each(|text| refuse_latin1(text, is_anchor))
     }
 }
 
@@ -525,6 +533,9 @@ mod tests {
         for edit in [absent, above, line("café=1"), version("café=2", "café="), matched("x=2", "^café=")] {
             assert!(edit.new_version(file).unwrap_err().to_string().contains("Latin-1"), "{edit:?}");
         }
+        let position = InsertPosition::BelowMatch(LinePattern::expression("café").unwrap());
+        let below_comment = PartEdit { position, ..line("x=1") }.new_version(Some(b"# caf\xe9\n"));
+        assert!(below_comment.unwrap_err().to_string().contains("Latin-1"));
         let block = text(ManagedPart::block("x", "# {} café").unwrap());
         let marked = block.new_version(Some(b"# BEGIN caf\xe9\nx\n# END caf\xe9\n"));
         assert!(marked.unwrap_err().to_string().contains("Latin-1"));

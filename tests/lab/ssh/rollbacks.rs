@@ -88,8 +88,14 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     hosts.expect(APPLY, 1, &["stopped during verification"]);
     a.sh("grep -q 'sleep 3' /etc/systemd/system/app.service");
 
-    // Until systemd restarts it, the crashed service is not a failed unit.
-    a.write("/etc/systemd/system/app.service.d/restart.conf", "[Service]\nRestart=on-failure\nRestartSec=1h\n");
+    // A worker that exits cleanly passes, although systemd keeps restarting it.
+    let drop_in = "/etc/systemd/system/app.service.d/restart.conf";
+    a.write(drop_in, "[Service]\nRestart=always\nRestartSec=1\n");
+    write_service(&hosts, "3; exit 0");
+    hosts.expect(&format!("{APPLY} --soak 8s --json"), 0, &[r#""result":"verified""#]);
+
+    // A crash ends the verification, long before systemd restarts the service.
+    a.write(drop_in, "[Service]\nRestart=on-failure\nRestartSec=1h\n");
     write_service(&hosts, "4");
     hosts.expect(&format!("{APPLY} --soak 30s"), 1, &["stopped during verification"]);
 }

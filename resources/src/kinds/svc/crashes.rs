@@ -10,24 +10,30 @@ pub(super) const CRASHES_MAX: usize = 3;
 /// … within this time make the resource fail.
 const CRASHES_WITHIN: Duration = Duration::from_secs(60);
 
-/// The last failed runs of a service, with the time at which each was seen.
+/// How the last runs of a service ended.
 #[derive(Debug, Default)]
-pub(super) struct RecentCrashes(VecDeque<(String, Instant)>);
+pub(super) struct RecentCrashes {
+    /// The last failed runs, with the time at which each was seen.
+    runs: VecDeque<(String, Instant)>,
+    /// Whether the last run that was seen to end had no failure.
+    pub(super) has_clean_exit: bool,
+}
 
 impl RecentCrashes {
     /// Records that the run with this invocation ID has failed.
     pub(super) fn record(&mut self, run: &str, now: Instant) {
-        if self.0.back().is_none_or(|(last, _)| last != run) {
-            self.0.push_back((run.to_owned(), now));
+        self.has_clean_exit = false;
+        if self.runs.back().is_none_or(|(last, _)| last != run) {
+            self.runs.push_back((run.to_owned(), now));
         }
-        if self.0.len() > CRASHES_MAX {
-            self.0.pop_front();
+        if self.runs.len() > CRASHES_MAX {
+            self.runs.pop_front();
         }
     }
 
     /// Whether at least `count` runs have failed lately.
     pub(super) fn are_at_least(&self, count: usize, now: Instant) -> bool {
-        self.0.iter().filter(|(_, seen)| now.duration_since(*seen) < CRASHES_WITHIN).count() >= count
+        self.runs.iter().filter(|(_, seen)| now.duration_since(*seen) < CRASHES_WITHIN).count() >= count
     }
 }
 

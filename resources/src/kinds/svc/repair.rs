@@ -341,9 +341,16 @@ impl Svc {
         let was_restarted = self.is_result_awaited() && self.restart_count().await?.is_some_and(|count| count != "0");
         let limit = if was_restarted { 1 } else { CRASHES_MAX };
         let is_failing = || self.history.with_crashes(|crashes| crashes.are_at_least(limit, Instant::now()));
-        let unit = if was_restarted && !is_failing() { &self.follow_young_run().await? } else { unit };
-        if unit.awaits_restart() && self.unit_result().await.is_some_and(|result| result != "success") {
-            self.history.with_crashes(|crashes| crashes.record(&unit.invocation_id, Instant::now()));
+        // A worker may exit cleanly every few seconds. If each of its runs were followed, its check would never rest.
+        let is_suspect = was_restarted && !self.history.with_crashes(|crashes| crashes.has_clean_exit);
+        let unit = if is_suspect && !is_failing() { &self.follow_young_run().await? } else { unit };
+        if unit.awaits_restart()
+            && let Some(result) = self.unit_result().await
+        {
+            self.history.with_crashes(|crashes| match result.as_str() {
+                "success" => crashes.has_clean_exit = true,
+                _ => crashes.record(&unit.invocation_id, Instant::now()),
+            });
         }
         if is_failing() {
             let message =

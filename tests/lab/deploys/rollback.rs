@@ -204,17 +204,25 @@ fn a_rollback_refreshes_only_the_units_that_the_deploy_refreshed() {
     assert_eq!((run(), &*host.sh("cat /srv/loaded")), (before, "twoone"));
 }
 
+/// A host with the unit `app`, which runs a script and which systemd restarts.
+fn host_with_restarted_app() -> SystemdHost {
+    let host = one_host_site::deploying_host();
+    host.write("/etc/systemd/system/app.service", "[Service]\nExecStart=/bin/sh /srv/app.sh\nRestart=always\n");
+    host
+}
+
+fn deploy_app(host: &SystemdHost, script: &str, soak: &str) -> ProgramOutput {
+    let file = format!("{{path: /srv/app.sh, content: '{script}', notify: ['svc[app]']}}");
+    let resources = format!("resources:\n  file: [{file}]\n  svc: [{{name: app, state: running}}]\n");
+    host.write("/srv/site/graph.yaml", &format!("{}{resources}", one_host_site::DEPLOY_POLICY));
+    host.deploy_site(&format!("--soak {soak}"))
+}
+
 #[test]
 fn crashes_that_systemd_hides_restart_the_soak_and_the_third_rolls_back() {
     needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
-    let host = one_host_site::deploying_host();
-    host.write("/etc/systemd/system/app.service", "[Service]\nExecStart=/bin/sh /srv/app.sh\nRestart=always\n");
-    let deploy = |script: &str| {
-        let file = format!("{{path: /srv/app.sh, content: '{script}', notify: ['svc[app]']}}");
-        let resources = format!("resources:\n  file: [{file}]\n  svc: [{{name: app, state: running}}]\n");
-        host.write("/srv/site/graph.yaml", &format!("{}{resources}", one_host_site::DEPLOY_POLICY));
-        host.deploy_site("--soak 7s")
-    };
+    let host = host_with_restarted_app();
+    let deploy = |script| deploy_app(&host, script, "7s");
     deploy("mkdir /srv/crashed || exec sleep infinity; sleep 2; exit 1").expect_code(0);
     assert_eq!(host.sh("systemctl show --value -p NRestarts app"), "1\n");
     deploy("sleep 2; exit 0").expect_code(0);
@@ -222,5 +230,18 @@ fn crashes_that_systemd_hides_restart_the_soak_and_the_third_rolls_back() {
     deploy("sleep 4; exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
     // The first soak would end while the service is down.
     host.write("/etc/systemd/system/app.service.d/slow.conf", "[Service]\nRestartSec=10\n");
-    deploy("exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
+    deploy("sleep 1; exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
+}
+
+#[test]
+fn a_fix_for_a_crashing_service_passes_only_if_it_works() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let host = host_with_restarted_app();
+    deploy_app(&host, "test -e /srv/broken || exec sleep infinity; sleep 3; exit 1", "1s").expect_code(0);
+    let wait_for_loop = || host.wait_for("mgmt status", "keeps failing");
+    host.sh("touch /srv/broken; systemctl restart app");
+    wait_for_loop();
+    deploy_app(&host, "sleep 3; exit 2", "7s").shows(5, &["rolled back to version 1", "svc[app]"]);
+    wait_for_loop();
+    deploy_app(&host, "exec sleep infinity", "7s").expect_code(0);
 }

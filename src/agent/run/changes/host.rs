@@ -72,7 +72,7 @@ impl ChangedHost {
     }
 
     /// Adds to a sample the crashes of the services that mgmt changed at `changed_since` or later. systemd restarts them
-    /// by itself, so the engine reports no repair, and considers them OK in the meantime.
+    /// by itself, so the engine reports no repair, and may not have noticed yet that they are down.
     pub(in crate::run) fn add_crashes(
         &self,
         sample: &mut VerificationSample,

@@ -11,10 +11,12 @@ use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, VerificationRole, verdict};
 use mgmt_engine::Id;
+use mgmt_engine::graph::Graph;
 use mgmt_engine::graph::diff::changed_declarations;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 use mgmt_mesh::queries::server::StatusProvider as _;
+use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
@@ -34,6 +36,7 @@ use crate::deploy::records::{HostStage, OfferReport, Unverified};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
+use crate::kinds::subject_of;
 use crate::prune::AccessEffects;
 use crate::run::changes::host::ChangedHost;
 use crate::run::control_handler::AgentControlHandler;
@@ -57,6 +60,8 @@ struct DeployExecutor {
     loaded_at: Instant,
     /// The resources with a window or a period of which the version changes only a source file.
     with_new_sources: BTreeSet<Id>,
+    /// The services that the version's changes notify, until the soak begins.
+    notified: BTreeSet<String>,
     /// The events of the engine, during a trial.
     events: Option<tokio::sync::broadcast::Receiver<mgmt_base::event_log::EventRecord>>,
     report_at: Instant,
@@ -83,6 +88,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         changes_before: None,
         with_new_sources: BTreeSet::new(),
         loaded_at: start,
+        notified: BTreeSet::new(),
         events: None,
         report_at: start,
         sample_cost: Duration::ZERO,
@@ -105,6 +111,13 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
             }
         }
     }
+}
+
+/// The services that these resources notify.
+fn notified_services(graph: &Graph, is_changed: impl Fn(&Id) -> bool) -> BTreeSet<String> {
+    let id = |number: usize| &graph.vertices()[number].id;
+    let notified = graph.all_edges().filter(|edge| edge.notify && is_changed(id(edge.from))).map(|edge| id(edge.to));
+    notified.filter(|id| subject_of(id) == Subject::Unit).map(Id::to_string).collect()
 }
 
 /// The hash of the check that has kept the host from a version, if it still fails. A plan runs no other check, because
@@ -144,6 +157,9 @@ impl DeployExecutor {
                 return self.claim(&claim.0, &claim.1, &claim.2).await.map(DeployEvent::Claimed);
             }
             DeployAction::Save(change) => {
+                if matches!(change, StateChange::StartSoak) {
+                    self.verify_notified_services()?;
+                }
                 deploys.save(&change)?;
                 if matches!(change, StateChange::Pass(_)) && deploys.state().runs.is_some_and(|it| !it.is_rollback()) {
                     block_in_place(|| directory.restored_access().keep_version(&self.claimed_access));
@@ -338,7 +354,26 @@ impl DeployExecutor {
         self.with_new_sources =
             control.records.index().inputs.readers_of(&control.deploys.directory.path("site"), files);
         self.with_new_sources.retain(|id| !changed.contains(id));
+        let is_changed = |id: &Id| changed.contains(id) || self.with_new_sources.contains(id);
+        self.notified = notified_services(&control.engine.graph(), is_changed);
         DeployEvent::Loaded { changed: changed.iter().map(Id::to_string).collect(), problem: loaded.err() }
+    }
+
+    /// A service that was failing has now received its fix, so it is no longer excused, unless something else keeps mgmt
+    /// from refreshing it.
+    fn verify_notified_services(&mut self) -> Result<(), Failure> {
+        use VertexState::{Blocked, Held, Paused, WouldChange};
+
+        let mut services = &std::mem::take(&mut self.notified) & &self.verification().baseline.ignored;
+        if services.is_empty() {
+            return Ok(());
+        }
+        for resource in self.control.health().resources {
+            if matches!(resource.state, Blocked | Held | Paused | WouldChange) || !resource.waits_for.is_empty() {
+                services.remove(&resource.name);
+            }
+        }
+        self.control.deploys.save(&StateChange::RemoveFromBaseline(services))
     }
 
     /// Begins the version's rolling restart. An agent that crashed while applying the version begins it again.

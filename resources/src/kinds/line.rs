@@ -60,7 +60,7 @@ already contains `line`, mgmt replaces none of the matching lines.
 
 `replace` substitutes every occurrence of `match`. If nothing matches, the resource is OK and changes nothing. `^` and
 `$` match on each line, and a match may span lines. Regular expressions work on bytes, and do not support lookahead or
-lookbehind.
+lookbehind. `(?i)` ignores the case of ASCII letters only. For other letters, write `(?iu)`.
 
 `below` and `above` limit the search to the text between two lines. If the `below` line is not found, the resource
 fails. If the `above` line is not found, the search continues to the end of the file. Without `above`, a `below` that is

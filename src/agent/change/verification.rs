@@ -193,11 +193,16 @@ impl Verification {
         self.silence.record(start, (!has_answer).then(|| "no mesh member is responding".to_owned()));
     }
 
+    /// The soak begins anew when all resources are OK.
+    pub const fn restart_soak(&mut self) {
+        self.settled_since = None;
+    }
+
     /// Records that a resource failed, or that a service stopped unexpectedly. The soak starts again.
     pub fn record_failure(&mut self, resource: &str, fault: &str) {
+        self.restart_soak();
         let count = self.failures.entry(resource.to_owned()).or_default();
         *count += 1;
-        self.settled_since = None;
         if *count >= self.policy.failures_max {
             self.verdict.get_or_insert_with(|| format!("{resource}: {fault}"));
         }

@@ -243,5 +243,11 @@ fn a_fix_for_a_crashing_service_passes_only_if_it_works() {
     wait_for_loop();
     deploy_app(&host, "sleep 3; exit 2", "7s").shows(5, &["rolled back to version 1", "svc[app]"]);
     wait_for_loop();
-    deploy_app(&host, "exec sleep infinity", "7s").expect_code(0);
+    deploy_app(&host, "test -e /srv/broken-too || exec sleep infinity; exit 1", "7s").expect_code(0);
+
+    // The soak must not run out while the service waits for systemd to restart it.
+    host.write("/etc/systemd/system/app.service.d/slow.conf", "[Service]\nRestartSec=12\n");
+    host.sh("touch /srv/broken-too; systemctl daemon-reload; systemctl restart app");
+    host.wait_for("mgmt status", "systemd to restart it");
+    deploy_app(&host, "sleep 2; exit 2", "6s").shows(5, &["rolled back to version 3", "svc[app]"]);
 }

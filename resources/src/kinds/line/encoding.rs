@@ -94,8 +94,9 @@ pub(super) fn refuse_latin1(text: &[u8], concerns_edit: impl FnOnce(&[u8]) -> bo
     }
     if concerns_edit(converted.as_bytes()) {
         return Err(Fault::new(
-            "the file has text that this resource looks for in Latin-1, but mgmt edits in UTF-8. Convert the file \
-             with `iconv -f latin1 -t utf-8`, or manage the whole file with `file` and `source`",
+            "the file has text that this resource looks for in Latin-1, but mgmt edits in UTF-8. If the whole file \
+             is Latin-1, convert it with `iconv -f latin1 -t utf-8`. Otherwise, correct that text by hand. You can also \
+             manage the whole file with `file` and `source`",
         ));
     }
     Ok(())

@@ -86,6 +86,8 @@ pub struct VerificationSample {
     pub health: Option<ResourceHealth>,
     /// The services that stopped unexpectedly since the last sample, each with its drift.
     pub stopped: Vec<(String, RecordedDrift)>,
+    /// Whether `health` covers resources that the last sample excused. The soak then starts again.
+    pub covers_more: bool,
     /// The result of the SSH login test, if one is expected.
     pub login: LoginVerdict,
 }

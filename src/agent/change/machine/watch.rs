@@ -100,6 +100,9 @@ impl VerificationWatch {
         if let Some(why) = sample.refusal {
             return self.end_with(Transition::Fail(why));
         }
+        if sample.covers_more {
+            self.verification.restart_soak();
+        }
         let mut notes = change.notes.clone();
         let Some(health) = sample.health else {
             self.note_wait(VerificationWait::Other("the end of a pause".to_owned()), &mut notes);

@@ -376,6 +376,7 @@ impl LocalChange {
             refusal: self.operator_objection().or(refusal),
             health: ResourceHealth::judge(&health.facts, true),
             stopped,
+            covers_more: false,
             login: open.login_verdict(&BootMoment::now()),
         };
         if let Some(opened_at) = control.records.change_log.opened_at() {

@@ -62,6 +62,8 @@ struct DeployExecutor {
     with_new_sources: BTreeSet<Id>,
     /// The services that the version's changes notify, until the soak begins.
     notified: BTreeSet<String>,
+    /// See [`VerificationSample::covers_more`].
+    covers_more: bool,
     /// The events of the engine, during a trial.
     events: Option<tokio::sync::broadcast::Receiver<mgmt_base::event_log::EventRecord>>,
     report_at: Instant,
@@ -89,6 +91,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         with_new_sources: BTreeSet::new(),
         loaded_at: start,
         notified: BTreeSet::new(),
+        covers_more: false,
         events: None,
         report_at: start,
         sample_cost: Duration::ZERO,
@@ -373,6 +376,7 @@ impl DeployExecutor {
                 services.remove(&resource.name);
             }
         }
+        self.covers_more = !services.is_empty();
         self.control.deploys.save(&StateChange::RemoveFromBaseline(services))
     }
 
@@ -405,6 +409,7 @@ impl DeployExecutor {
         }
         let (control, deploys) = (&self.control, &self.control.deploys);
         let mut sample = VerificationSample {
+            covers_more: std::mem::take(&mut self.covers_more),
             login: deploys.logins.verdict(verification.manifest.hash()),
             ..VerificationSample::default()
         };

@@ -66,10 +66,8 @@ impl Schedule {
     pub(super) fn deliver_late_refreshes(&mut self, now: Moment) {
         while let Some(slot) = self.late.owed.iter().copied().find(|slot| self.is_late_refresh_due(*slot)) {
             self.late.owed.remove(&slot);
-            let revision = self.next_revision();
-            let vertex = &mut self.vertices[slot as usize];
-            vertex.has_late_refresh = false;
-            vertex.request_refresh(revision);
+            self.vertices[slot as usize].has_late_refresh = false;
+            self.request_refresh(slot, now);
             self.update_vertex(slot, now);
         }
     }

@@ -358,12 +358,11 @@ impl Schedule {
         self.notify_late(from, notification);
         for edge in self.successors.edges_of(from) {
             let (to, notify) = self.successors.edge(edge);
-            let revision = self.next_revision();
-            let vertex = &mut self.vertices[to as usize];
-            if notify && vertex.accept_notification(notification) {
-                vertex.request_refresh(revision);
+            if notify && self.vertices[to as usize].accept_notification(notification) {
+                self.request_refresh(to, now);
                 self.update_pending_refresh(to);
             }
+            let revision = self.next_revision();
             let vertex = &mut self.vertices[to as usize];
             let is_wrong = vertex.has_failed() || vertex.deferral_reason().is_some_and(Reason::is_reported_only);
             if is_wrong || vertex.traits.check_effect == CheckEffect::Observes {

@@ -90,11 +90,10 @@ impl Schedule {
     pub fn refresh(&mut self, selects: impl Fn(&Id) -> bool, now: Moment) {
         for slot in self.slots.clone() {
             if selects(&self.vertices[slot as usize].id) {
-                let revision = self.next_revision();
                 let vertex = &mut self.vertices[slot as usize];
                 vertex.reverted_drift = None;
                 vertex.follows_update = false;
-                vertex.request_refresh(revision);
+                self.request_refresh(slot, now);
                 self.update_pending_refresh(slot);
                 self.update_vertex(slot, now);
             }

@@ -101,9 +101,9 @@ not support reloading. A plan shows which. A unit that mgmt has just started is 
 a list with `ordered: true`. If a service ignores some settings on reload, set `refresh: restart` or `refreshcmd`.
 
 A notified unit that has failed is restarted, unless it is declared stopped or disabled, or is masked, a one-shot or a
-timer's job. A stopped unit without `state` stays stopped. If it is enabled, mgmt warns, unless it is a one-shot, is
-activated by a socket, timer or path unit, or has an unmet condition. To have a stopped unit started, set
-`state: running`.
+timer's job. If systemd is about to restart a notified service, mgmt restarts it without waiting for `RestartSec=`.
+A stopped unit without `state` stays stopped. If it is enabled, mgmt warns, unless it is a one-shot, is activated by a
+socket, timer or path unit, or has an unmet condition. To have a stopped unit started, set `state: running`.
 
 A service may not accept a reload right after its start, for example by its package. During its first 20 seconds, mgmt
 therefore repeats a failed reload or `refreshcmd`, and restarts the service if the reload ended it.
@@ -384,6 +384,9 @@ impl Svc {
                 }
             });
         }
+        if unit.awaits_restart() {
+            return Ok(Some(PLANNED_RESTART.to_owned()));
+        }
         if self.on_refresh.is_some() || self.refreshcmd.is_some() {
             return Ok(None);
         }
@@ -443,6 +446,8 @@ impl Svc {
                     false => CheckResult::Drifted(UnitDrift { lost_ports, ..UnitDrift::default() }),
                 })
             }
+            // The refresh restarts the service, so that a fix does not have to wait for `RestartSec=`.
+            UnitDecision::Wait(_) if context.refresh_pending && unit.awaits_restart() => Ok(CheckResult::Converged),
             UnitDecision::Wait(awaited) => Ok(CheckResult::not_ready(awaited)),
             UnitDecision::Drifted(drift) => {
                 Ok(CheckResult::Drifted(UnitDrift { is_notified: context.refresh_pending, ..drift }))

@@ -558,11 +558,11 @@ impl Svc {
         unit: &SystemdUnit,
         context: &ApplyContext,
     ) -> Result<Applied, Fault> {
-        // No process runs, and the next one reads the new configuration.
-        if unit.awaits_restart() {
-            return Ok(Applied::Unchanged);
-        }
         self.run_check(context).await?;
+        // No process runs that the command could refresh.
+        if unit.awaits_restart() {
+            return self.restart(context).await.map(|()| Applied::changed("restarted"));
+        }
         // The command may restart the unit.
         self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
         let nginx = if command.reloads() { NginxWorkers::of(self.manager(), &self.unit).await? } else { None };

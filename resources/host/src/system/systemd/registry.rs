@@ -287,7 +287,7 @@ impl UnitSubscriptions {
     pub(super) fn mute(self: &Arc<Self>, subscriber: SubscriberId) -> EventMute {
         if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
             (subscription.mute_count, subscription.will_read) = (subscription.mute_count + 1, true);
-            subscription.crashes.record_change(Instant::now());
+            subscription.crashes.record_change(subscription.seen_state.as_ref(), Instant::now());
         }
         EventMute { registry: Arc::clone(self), subscriber }
     }

@@ -1,6 +1,7 @@
 //! OK means that a change is in effect. The judges are the programs that read the managed files.
 
 mod access;
+mod crashed_services;
 mod files;
 mod units;
 

@@ -107,6 +107,9 @@ pub struct Unverified {
     /// The first failures that caused no rollback, because the version only revokes access.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub excused: Vec<String>,
+    /// The first resources that caused no rollback, because they were already failing before the version.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub already_failing: Vec<String>,
 }
 
 impl<'n> FromIterator<&'n String> for Unverified {

@@ -35,6 +35,14 @@ pub(super) fn excused_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Unve
     })
 }
 
+/// Warns of the failures that are older than the version, and that it did not fix.
+pub(super) fn already_failing_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Unverified)>) -> Option<String> {
+    let hosts: BTreeMap<_, _> = hosts.filter(|(_, unverified)| !unverified.already_failing.is_empty()).collect();
+    let names = some_of(hosts.values().flat_map(|unverified| &unverified.already_failing).collect::<BTreeSet<_>>());
+    (!hosts.is_empty())
+        .then(|| format!("! not verified on {} (already failing before the deploy): {names}", some_of(hosts.keys())))
+}
+
 /// Warns that the access which the version revoked elsewhere may still be open on the hosts that it has not reached.
 /// Offline and waiting hosts have no plan, so the reports of the updated hosts stand in for theirs.
 pub(super) fn pending_revocation_line(snapshot: &SiteSnapshot) -> Option<String> {

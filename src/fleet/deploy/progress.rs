@@ -26,7 +26,9 @@ use tokio::time::Instant;
 use crate::console::{Console, StatusLine, Tone};
 use crate::options::OperatorArgs;
 
-use super::findings::{AccessFindings, excused_line, is_off, pending_revocation_line, unverified_line};
+use super::findings::{
+    AccessFindings, already_failing_line, excused_line, is_off, pending_revocation_line, unverified_line,
+};
 use super::logins::LoginTests;
 use super::logins::choice::KnownLogins;
 use super::session::SiteSession;
@@ -68,12 +70,13 @@ pub fn show_missing(snapshot: &SiteSnapshot, console: &dyn Console) -> Result<()
         count => Some(format!("{count} of {hosts} applied version {number}, but are waiting")),
     };
     let parts: Vec<_> = missing.into_iter().chain(waiting).chain(unverified_line(unverified(snapshot))).collect();
-    console.marked_lines(revocation_warnings(snapshot))?;
+    console.marked_lines(result_warnings(snapshot))?;
     if parts.is_empty() { Ok(()) } else { console.line(&parts.join("; ")) }
 }
 
-fn revocation_warnings(snapshot: &SiteSnapshot) -> Vec<String> {
-    excused_line(unverified(snapshot)).into_iter().chain(pending_revocation_line(snapshot)).collect()
+fn result_warnings(snapshot: &SiteSnapshot) -> Vec<String> {
+    let failures = [excused_line(unverified(snapshot)), already_failing_line(unverified(snapshot))];
+    failures.into_iter().flatten().chain(pending_revocation_line(snapshot)).collect()
 }
 
 /// The exit code of `--require-all`.
@@ -261,7 +264,7 @@ fn conclude(session: &SiteSession, requires_all: bool, console: &dyn Console) ->
     }
     console.line("")?;
     console.marked_lines(findings.lines())?;
-    console.marked_lines(revocation_warnings(snapshot))?;
+    console.marked_lines(result_warnings(snapshot))?;
     console.lines(Vec::from_iter(unverified_line(unverified(snapshot))))?;
     console.status(&summary::totals(snapshot))?;
     console.lines([summary::reasons(snapshot), advice(session)].concat()).map(|()| exit)

@@ -241,7 +241,8 @@ fn a_fix_for_a_crashing_service_passes_only_if_it_works() {
     let wait_for_loop = || host.wait_for("mgmt status", "keeps failing");
     host.sh("touch /srv/broken; systemctl restart app");
     wait_for_loop();
-    deploy_app(&host, "sleep 3; exit 2", "7s").shows(5, &["rolled back to version 1", "svc[app]"]);
+    let failed = deploy_app(&host, "sleep 3; exit 2", "7s").shows(5, &["rolled back to version 1", "svc[app]"]);
+    assert!(!failed.out.contains("not caused by this version"), "{failed:?}");
     wait_for_loop();
     deploy_app(&host, "test -e /srv/broken-too || exec sleep infinity; exit 1", "7s").expect_code(0);
 
@@ -250,4 +251,19 @@ fn a_fix_for_a_crashing_service_passes_only_if_it_works() {
     host.sh("touch /srv/broken-too; systemctl daemon-reload; systemctl restart app");
     host.wait_for("mgmt status", "systemd to restart it");
     deploy_app(&host, "sleep 2; exit 2", "6s").shows(5, &["rolled back to version 3", "svc[app]"]);
+}
+
+#[test]
+fn a_deploy_reports_a_crashed_service_that_it_leaves_alone() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let host = host_with_restarted_app();
+    host.write("/etc/systemd/system/app.service.d/slow.conf", "[Service]\nRestartSec=1h\n");
+    let healthy = deploy_app(&host, "exec sleep infinity", "1s").expect_code(0);
+    assert!(!healthy.out.contains("not verified"), "{healthy:?}");
+    host.sh("systemctl kill -s KILL app; echo '  noop: [{name: new}]' >>/srv/site/graph.yaml");
+    host.wait_for("mgmt status", "systemd to restart it");
+    host.deploy_site("").shows(0, &["(already failing before the deploy): svc[app]"]);
+    let fixed = deploy_app(&host, "exec sleep 1d", "1s").expect_code(0);
+    assert!(!fixed.out.contains("not verified"), "{fixed:?}");
+    assert_eq!(host.sh("systemctl show -P SubState app"), "running\n");
 }

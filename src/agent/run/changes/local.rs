@@ -1,6 +1,6 @@
 //! Runs the [`ChangeMachine`] of one `mgmt apply --agent` or `--ssh`, and executes its actions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
+use super::fixes::{services_with_fix, waits_for_systemd};
 use super::health::{applied_health, is_existing_problem};
 use super::host::ChangedHost;
 use crate::change::checks::run_check;
@@ -149,8 +150,7 @@ impl LocalChange {
         let mut idle_looks = 0;
         let mut has_settled_ledger = false;
         loop {
-            let given_up = control.records.change_log.failed_units(&open.ignored);
-            idle_looks = if control.has_work(&given_up) { 0 } else { idle_looks + 1 };
+            idle_looks = if control.has_work(&self.units_given_up(open)) { 0 } else { idle_looks + 1 };
             if let Some(reason) = self.operator_objection() {
                 return Err(reason);
             } else if idle_looks >= IDLE_LOOKS && (has_settled_ledger || !control.pruner.has_removals()) {
@@ -170,6 +170,19 @@ impl LocalChange {
         }
     }
 
+    /// The units that are not worth waiting for: those that failed, and those that still wait for systemd as they did
+    /// before the change.
+    fn units_given_up(&self, open: &OpenApply) -> BTreeSet<Id> {
+        let control = &self.host.0;
+        let mut units: BTreeSet<_> = control.records.change_log.failed_units(&open.ignored).into_keys().collect();
+        if !open.ignored.is_empty() {
+            let mut waiting = control.health().resources;
+            waiting.retain(|it| open.ignored.contains(&it.name) && waits_for_systemd(it) && !it.is_at_work());
+            units.extend(waiting.iter().filter_map(|it| Id::parse(&it.name)));
+        }
+        units
+    }
+
     /// The reason, if the operator has asked to roll back before verification ended.
     fn operator_objection(&self) -> Option<String> {
         match &self.applies().execution.lock().decision {
@@ -185,7 +198,9 @@ impl LocalChange {
         let log = &control.records.change_log;
         let changed = log.changed();
         let index = control.records.index();
+        let fixed = services_with_fix(&control, &open.ignored, &changed);
         let concerns_service = open.starts > 0
+            || !fixed.is_empty()
             || changed.iter().any(|id| subject_of(id) == Subject::Unit)
             || (!open.policy.checks.is_empty() && changed.iter().any(|id| !index.traits(id).writes_contents()));
         let soak = if concerns_service { control.applies.shorten(open.terms.soak) } else { Duration::ZERO };
@@ -198,7 +213,7 @@ impl LocalChange {
         log.start_soak(&open.ignored);
         self.findings.unloaded = Some(block_in_place(|| self.unloaded_files(&changed)));
         let update = |open: &mut OpenApply| {
-            open.ignored.retain(|name| remaining.contains(name));
+            open.ignored.retain(|name| remaining.contains(name) && !fixed.contains(name));
             open.applied.get_or_insert_with(BootMoment::now);
             open.soak = Some(soak);
         };
@@ -458,9 +473,9 @@ impl LocalChange {
         let mut idle_looks = 0;
         while idle_looks < IDLE_LOOKS && Instant::now() < deadline {
             sleep(IDLE_POLL_INTERVAL).await;
-            idle_looks = if control.has_work(&BTreeMap::new()) { 0 } else { idle_looks + 1 };
+            idle_looks = if control.has_work(&BTreeSet::new()) { 0 } else { idle_looks + 1 };
         }
-        let failing = control.health().resources.into_iter().filter(|resource| resource.is_failing());
+        let failing = control.health().resources.into_iter().filter(|it| it.is_failing() || waits_for_systemd(it));
         let failing = some_of(failing.map(|resource| resource.name));
         if !failing.is_empty() {
             remarks.push(format!("still failing after the rollback: {failing}. See `mgmt status`"));

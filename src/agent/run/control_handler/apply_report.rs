@@ -1,6 +1,6 @@
 //! What the agent knows about the site that it runs, for `mgmt apply` with and without `--agent`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::task::block_in_place;
 use super::AgentControlHandler;
 use crate::handover::applies::FinalReport;
 use crate::kinds::is_command;
+use crate::run::changes::fixes::waits_for_systemd;
 use crate::run_result::{RunEnding, RunResult};
 use crate::service::index::IndexedResource;
 
@@ -35,10 +36,10 @@ impl AgentControlHandler {
 
     /// Unlike a single run, an agent waits forever for a missing disk or a flapping resource. Waiting is not work, and
     /// neither is what the resources in `given_up` do.
-    pub(in crate::run) fn has_work(&self, given_up: &BTreeMap<Id, String>) -> bool {
-        let is_running = || self.engine.working().iter().any(|(id, _)| !given_up.contains_key(id));
+    pub(in crate::run) fn has_work(&self, given_up: &BTreeSet<Id>) -> bool {
+        let is_running = || self.engine.working().iter().any(|(id, _)| !given_up.contains(id));
         let is_due =
-            |it: &ResourceFacts| it.waits_for.is_empty() && !given_up.keys().any(|id| id.to_string() == it.name);
+            |it: &ResourceFacts| it.waits_for.is_empty() && !given_up.iter().any(|id| id.to_string() == it.name);
         let is_awaited = || verdict(&self.health(), Consumer::Run).resources_with(Grade::Waits).any(is_due);
         let is_busy = !self.engine.is_settled() && (is_running() || is_awaited());
         // The graph may just have made a file that it reads.
@@ -53,9 +54,12 @@ impl AgentControlHandler {
         let of_host = verdict.conditions.iter().filter(|(grade, _)| *grade >= Grade::Unmet);
         let unmet = verdict.resources_with(Grade::Unmet).filter(|it| it.state != VertexState::Blocked);
         let name = self.engine.graph_size().0;
+        let mut result = RunResult::new(&name, (ending, Duration::ZERO), &vertices, &health, self.remnants());
+        // The apply did not wait for a service that had crashed before it.
+        result.is_stuck |= ending == RunEnding::Finished && health.resources.iter().any(waits_for_systemd);
         FinalReport {
             obstacles: of_host.map(|(_, it)| it.to_string()).chain(unmet.map(ToString::to_string)).collect(),
-            result: RunResult::new(&name, (ending, Duration::ZERO), &vertices, &health, self.remnants()),
+            result,
         }
     }
 }

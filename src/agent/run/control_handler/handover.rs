@@ -1,6 +1,6 @@
 //! The agent's end of the connection of `mgmt apply --agent`. [`crate::handover`] describes the exchange.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::time::Duration;
 
@@ -184,7 +184,7 @@ impl AgentControlHandler {
         drop(execution);
         // Verification ended before this agent started.
         let now = || block_in_place(|| self.final_report(RunEnding::Finished));
-        report.or_else(|| (!self.has_work(&BTreeMap::new())).then(now))
+        report.or_else(|| (!self.has_work(&BTreeSet::new())).then(now))
     }
 
     async fn forward_events(

@@ -11,12 +11,10 @@ use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, VerificationRole, verdict};
 use mgmt_engine::Id;
-use mgmt_engine::graph::Graph;
 use mgmt_engine::graph::diff::changed_declarations;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 use mgmt_mesh::queries::server::StatusProvider as _;
-use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
@@ -36,8 +34,8 @@ use crate::deploy::records::{HostStage, OfferReport, Unverified};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
-use crate::kinds::subject_of;
 use crate::prune::AccessEffects;
+use crate::run::changes::fixes::{services_with_fix, waits_for_systemd};
 use crate::run::changes::host::ChangedHost;
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::records::change_log::stopped_service;
@@ -60,8 +58,8 @@ struct DeployExecutor {
     loaded_at: Instant,
     /// The resources with a window or a period of which the version changes only a source file.
     with_new_sources: BTreeSet<Id>,
-    /// The services that the version's changes notify, until the soak begins.
-    notified: BTreeSet<String>,
+    /// The resources whose declaration or source file the version changes, until the soak begins.
+    changed: BTreeSet<Id>,
     /// See [`VerificationSample::covers_more`].
     covers_more: bool,
     /// The events of the engine, during a trial.
@@ -90,7 +88,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         changes_before: None,
         with_new_sources: BTreeSet::new(),
         loaded_at: start,
-        notified: BTreeSet::new(),
+        changed: BTreeSet::new(),
         covers_more: false,
         events: None,
         report_at: start,
@@ -116,11 +114,11 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
     }
 }
 
-/// The services that these resources notify.
-fn notified_services(graph: &Graph, is_changed: impl Fn(&Id) -> bool) -> BTreeSet<String> {
-    let id = |number: usize| &graph.vertices()[number].id;
-    let notified = graph.all_edges().filter(|edge| edge.notify && is_changed(id(edge.from))).map(|edge| id(edge.to));
-    notified.filter(|id| subject_of(id) == Subject::Unit).map(Id::to_string).collect()
+/// The first resources that verification ignores, and that are still failing.
+fn earlier_failures(facts: &HealthFacts) -> Vec<String> {
+    let ignored = facts.resources.iter().filter(|it| it.role == VerificationRole::Ignored);
+    let failing = ignored.filter(|it| it.is_failing() || waits_for_systemd(it));
+    Unverified::from_iter(failing.map(|it| &it.name)).names
 }
 
 /// The hash of the check that has kept the host from a version, if it still fails. A plan runs no other check, because
@@ -161,7 +159,7 @@ impl DeployExecutor {
             }
             DeployAction::Save(change) => {
                 if matches!(change, StateChange::StartSoak) {
-                    self.verify_notified_services()?;
+                    self.verify_fixed_services()?;
                 }
                 deploys.save(&change)?;
                 if matches!(change, StateChange::Pass(_)) && deploys.state().runs.is_some_and(|it| !it.is_rollback()) {
@@ -357,26 +355,18 @@ impl DeployExecutor {
         self.with_new_sources =
             control.records.index().inputs.readers_of(&control.deploys.directory.path("site"), files);
         self.with_new_sources.retain(|id| !changed.contains(id));
-        let is_changed = |id: &Id| changed.contains(id) || self.with_new_sources.contains(id);
-        self.notified = notified_services(&control.engine.graph(), is_changed);
+        self.changed = &changed | &self.with_new_sources;
         DeployEvent::Loaded { changed: changed.iter().map(Id::to_string).collect(), problem: loaded.err() }
     }
 
-    /// A service that was failing has now received its fix, so it is no longer excused, unless something else keeps mgmt
-    /// from refreshing it.
-    fn verify_notified_services(&mut self) -> Result<(), Failure> {
-        use VertexState::{Blocked, Held, Paused, WouldChange};
-
-        let mut services = &std::mem::take(&mut self.notified) & &self.verification().baseline.ignored;
+    /// Stops excusing the services that were failing, and have now received a fix.
+    fn verify_fixed_services(&mut self) -> Result<(), Failure> {
+        let changed = std::mem::take(&mut self.changed);
+        let services = services_with_fix(&self.control, &self.verification().baseline.ignored, &changed);
         if services.is_empty() {
             return Ok(());
         }
-        for resource in self.control.health().resources {
-            if matches!(resource.state, Blocked | Held | Paused | WouldChange) || !resource.waits_for.is_empty() {
-                services.remove(&resource.name);
-            }
-        }
-        self.covers_more = !services.is_empty();
+        self.covers_more = true;
         self.control.deploys.save(&StateChange::RemoveFromBaseline(services))
     }
 
@@ -433,10 +423,12 @@ impl DeployExecutor {
             health.unsettled =
                 block_in_place(|| index.inputs.has_arrival()).then(|| "a new file is being read".to_owned());
         }
-        if let Some(health) = &mut sample.health
-            && verification.baseline.revocations.is_some()
-        {
-            health.remainder.unverified.excused = self.excused_failures(&facts);
+        if let Some(health) = &mut sample.health {
+            if verification.baseline.revocations.is_some() {
+                health.remainder.unverified.excused = self.excused_failures(&facts);
+            } else {
+                health.remainder.unverified.already_failing = earlier_failures(&facts);
+            }
         }
         let events = self.events.get_or_insert_with(|| control.events().follow(0).1);
         while let Ok(event) = events.try_recv() {

@@ -36,6 +36,7 @@ use crate::plan::{
     EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, agent_fingerprint, plan_graph, takes_agents_answer,
 };
 use crate::prune::{self, AccessReview, Occasion, Operator, PruneOptions, RemnantList};
+use crate::run::changes::fixes::notified_services;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
@@ -392,7 +393,11 @@ impl AgentControlHandler {
         let private = disclosure::private_paths(graph);
         let mut entries =
             block_in_place(|| plan.entries(graph, |id, file| reader.disclosure(index, id, file, &private)));
-        let old_names: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
+        let mut old_names: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();
+        if !old_names.is_empty() {
+            let changed: BTreeSet<_> = changed.iter().copied().collect();
+            old_names = &old_names - &notified_services(graph, |id| changed.contains(id));
+        }
         for entry in entries.iter_mut().filter(|entry| old_names.contains(&entry.resource)) {
             entry.text.push_str(" (not caused by this version)");
         }

@@ -93,7 +93,7 @@ fn a_revocation_that_skips_a_host_is_a_warning() {
         let mut site = site(state, stages, "paused");
         let offer = site.hosts.get_mut("a").and_then(|host| host.report.offer.as_mut()).expect("an offer");
         offer.notes.revokes = vec!["cleo (login)".to_owned()];
-        revocation_warnings(&site)
+        result_warnings(&site)
     };
     let expected = "! access that version 3 revokes may still be open on b, until the version is applied there: \
         cleo (login)";
@@ -101,5 +101,5 @@ fn a_revocation_that_skips_a_host_is_a_warning() {
     assert_eq!(warnings(RolloutState::Stopped, &[Verified, RolledBack]), [expected]);
     assert!(warnings(RolloutState::Done, &[Verified, Verified]).is_empty());
     assert!(warnings(RolloutState::InProgress, &[Verified, Planned]).is_empty());
-    assert!(revocation_warnings(&site(RolloutState::Done, &[Verified, HostStage::Waiting], "paused")).is_empty());
+    assert!(result_warnings(&site(RolloutState::Done, &[Verified, HostStage::Waiting], "paused")).is_empty());
 }

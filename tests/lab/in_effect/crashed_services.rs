@@ -1,0 +1,81 @@
+//! Changes to a host whose service has crashed, and waits for systemd to restart it.
+
+use mgmt_testkit::process::ProgramOutput;
+
+use super::with_agent;
+use crate::tools::slots::LIGHT;
+use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
+
+const BREAKABLE: &str = "test -e /srv/broken || exec sleep infinity; exit 1";
+const WORKING: &str = "exec sleep infinity";
+
+/// The service `app`, which runs a script.
+struct CrashedApp {
+    host: SystemdHost,
+    parameters: &'static str,
+}
+
+impl CrashedApp {
+    fn boot(restart_delay: &str, parameters: &'static str) -> Self {
+        let unit = format!(
+            "[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=sh /srv/app.sh\nRestart=on-failure\n\
+             RestartSec={restart_delay}\n"
+        );
+        let preparation = format!("echo '{unit}' >/etc/systemd/system/app.service");
+        let host = with_agent(&preparation, &resources(BREAKABLE, "one", parameters));
+        host.sh("touch /srv/broken; systemctl kill -s KILL app");
+        host.wait_for("mgmt status", "svc[app]");
+        Self { host, parameters }
+    }
+
+    fn apply(&self, script: &str, motd: &str) -> ProgramOutput {
+        let graph = format!("resources: {{{}}}", resources(script, motd, self.parameters));
+        self.host.write("/srv/site/graph.yaml", &graph);
+        self.host.run_any(&["sh", "-c", "mgmt apply --agent /srv/site --yes --rollback 2>&1"])
+    }
+
+    fn expect_rollback(&self, script: &str) {
+        self.apply(script, "one").shows(1, &["Verification failed: svc[app]", "Rolled back to version 1"]);
+        assert_eq!(self.host.read("/srv/app.sh").unwrap(), BREAKABLE);
+    }
+
+    fn expect_working_fix(&self) {
+        self.apply(WORKING, "one").shows(0, &["is verified"]);
+        assert_eq!(self.host.sh("systemctl show -P SubState app"), "running\n");
+    }
+}
+
+fn resources(script: &str, motd: &str, parameters: &str) -> String {
+    format!(
+        "file: [{{path: /srv/app.sh, content: '{script}', notify: ['svc[app]']}}, {{path: /etc/motd, content: {motd}}}],
+        svc: [{{name: app, {parameters}}}]"
+    )
+}
+
+#[test]
+fn a_service_in_a_restart_loop_must_recover_after_a_fix() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let app = CrashedApp::boot("100ms", "state: running");
+    app.host.wait_for("mgmt status", "keeps failing");
+    app.expect_rollback("exit 2");
+    app.expect_rollback("sleep 3; exit 2");
+    app.expect_working_fix();
+}
+
+#[test]
+fn a_fix_does_not_wait_for_systemd_to_restart_the_service() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let app = CrashedApp::boot("1h", "state: running");
+    app.expect_rollback("exit 2");
+    app.expect_working_fix();
+    CrashedApp::boot("1h", "state: running, refreshcmd: systemctl kill -s CONT app").expect_working_fix();
+}
+
+#[test]
+fn an_unrelated_change_neither_waits_for_a_crashed_service_nor_hides_it() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let app = CrashedApp::boot("1h", "state: running");
+    for (motd, version) in [("two", "Version 2 is active"), ("three", "Version 3 is active")] {
+        app.apply(BREAKABLE, motd).shows(1, &[version, "svc[app] (was already failing)"]);
+    }
+}

@@ -566,16 +566,6 @@ impl Schedule {
         }
     }
 
-    /// A vertex that is not ready is checked again, because the refresh may be what ends its wait.
-    fn request_refresh(&mut self, slot: u32, now: Moment) {
-        let revision = self.next_revision();
-        let vertex = &mut self.vertices[slot as usize];
-        vertex.request_refresh(revision);
-        if vertex.deferral_reason() == Some(Reason::NotReady) {
-            self.raise(self.ticket_of(slot), Cause::Refresh, now);
-        }
-    }
-
     /// A vertex that has got through in the meantime is not checked: that would run a command twice.
     fn reopen(&mut self, ticket: VertexTicket, now: Moment) {
         if !self.is_current(ticket) {

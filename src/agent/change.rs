@@ -9,6 +9,7 @@ pub mod account_changes;
 pub mod checks;
 pub mod directory;
 pub mod effects;
+pub(crate) mod failing_services;
 pub mod login_groups;
 pub mod machine;
 pub mod notes;

@@ -373,6 +373,16 @@ impl Schedule {
         }
     }
 
+    /// A vertex that is not ready is checked again, because the refresh may be what ends its wait.
+    pub(super) fn request_refresh(&mut self, slot: u32, now: Moment) {
+        let revision = self.next_revision();
+        let vertex = &mut self.vertices[slot as usize];
+        vertex.request_refresh(revision);
+        if vertex.deferral_reason() == Some(Reason::NotReady) {
+            self.raise(self.ticket_of(slot), Cause::Refresh, now);
+        }
+    }
+
     /// Marks or unmarks the successors that this repair may refresh. Returns the set of pending refreshes if the repair
     /// begins and there are such successors.
     pub(super) fn mark_possible_refreshes(&mut self, slot: u32, begin: bool) -> Option<PendingRefreshes> {

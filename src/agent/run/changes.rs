@@ -1,8 +1,7 @@
-//! Executes the steps of [`crate::change`] in the agent. [`host`] and [`fixes`] have what all changes share, and the
-//! other modules execute `mgmt apply --agent` and `--ssh`.
+//! Executes the steps of [`crate::change`] in the agent. [`host`] has those that all changes share, and the other
+//! modules execute `mgmt apply --agent` and `--ssh`.
 
 mod begin;
-pub(super) mod fixes;
 mod health;
 pub(super) mod host;
 mod local;

@@ -9,7 +9,7 @@ use mgmt_engine::Id;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 
-use super::fixes::waits_for_systemd;
+use crate::change::failing_services::waits_for_systemd;
 use crate::handover::open_apply::OpenApply;
 use crate::run::control_handler::AgentControlHandler;
 

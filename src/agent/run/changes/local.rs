@@ -14,10 +14,10 @@ use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
-use super::fixes::{services_with_fix, waits_for_systemd};
 use super::health::{applied_health, is_existing_problem};
 use super::host::ChangedHost;
 use crate::change::checks::run_check;
+use crate::change::failing_services::{services_with_fix, waits_for_systemd};
 use crate::change::machine::{
     ChangeAction, ChangeEvent, ChangeMachine, ChangeStage, FailureDecision, HostStep, OpenChange, Transition,
     VerificationSample,
@@ -198,7 +198,8 @@ impl LocalChange {
         let log = &control.records.change_log;
         let changed = log.changed();
         let index = control.records.index();
-        let fixed = services_with_fix(&control, &open.ignored, &changed);
+        let health = control.health();
+        let fixed = services_with_fix(&control.engine.graph(), &health.resources, &open.ignored, &changed);
         let concerns_service = open.starts > 0
             || !fixed.is_empty()
             || changed.iter().any(|id| subject_of(id) == Subject::Unit)
@@ -208,7 +209,7 @@ impl LocalChange {
         self.excused_until = (has_changes && !open.terms.only_revokes())
             .then(|| Instant::now() + control.applies.shorten(CHECK_PATIENCE));
         // A resource that the change has cured is verified like any other.
-        let remaining = control.health().resources.into_iter().filter(is_existing_problem);
+        let remaining = health.resources.into_iter().filter(is_existing_problem);
         let remaining: BTreeSet<_> = remaining.map(|resource| resource.name).collect();
         log.start_soak(&open.ignored);
         self.findings.unloaded = Some(block_in_place(|| self.unloaded_files(&changed)));

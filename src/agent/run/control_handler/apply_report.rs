@@ -12,9 +12,9 @@ use mgmt_host::system::paths::normalize_path;
 use tokio::task::block_in_place;
 
 use super::AgentControlHandler;
+use crate::change::failing_services::waits_for_systemd;
 use crate::handover::applies::FinalReport;
 use crate::kinds::is_command;
-use crate::run::changes::fixes::waits_for_systemd;
 use crate::run_result::{RunEnding, RunResult};
 use crate::service::index::IndexedResource;
 

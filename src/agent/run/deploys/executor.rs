@@ -19,6 +19,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::change::checks::run_check;
+use crate::change::failing_services::{services_with_fix, waits_for_systemd};
 use crate::change::login_groups::LoginGroups;
 use crate::change::machine::{ChangeEvent, ChangeStage, HostStep, VerificationSample};
 use crate::change::verification::ResourceHealth;
@@ -35,7 +36,6 @@ use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
 use crate::prune::AccessEffects;
-use crate::run::changes::fixes::{services_with_fix, waits_for_systemd};
 use crate::run::changes::host::ChangedHost;
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::records::change_log::stopped_service;
@@ -362,7 +362,9 @@ impl DeployExecutor {
     /// Stops excusing the services that were failing, and have now received a fix.
     fn verify_fixed_services(&mut self) -> Result<(), Failure> {
         let changed = std::mem::take(&mut self.changed);
-        let services = services_with_fix(&self.control, &self.verification().baseline.ignored, &changed);
+        let graph = self.control.engine.graph();
+        let health = self.control.health();
+        let services = services_with_fix(&graph, &health.resources, &self.verification().baseline.ignored, &changed);
         if services.is_empty() {
             return Ok(());
         }

@@ -23,6 +23,7 @@ use mgmt_store::ExportView;
 use tokio::task::block_in_place;
 
 use crate::change::effects::unloaded_warnings;
+use crate::change::failing_services::notified_services;
 use crate::change::unloaded_files::unloaded_sshd_config;
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
@@ -36,7 +37,6 @@ use crate::plan::{
     EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, agent_fingerprint, plan_graph, takes_agents_answer,
 };
 use crate::prune::{self, AccessReview, Occasion, Operator, PruneOptions, RemnantList};
-use crate::run::changes::fixes::notified_services;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;

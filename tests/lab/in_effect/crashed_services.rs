@@ -6,7 +6,7 @@ use super::with_agent;
 use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
-const BREAKABLE: &str = "test -e /srv/broken || exec sleep infinity; exit 1";
+const BREAKABLE: &str = "test -e /srv/broken || exec sleep infinity; sleep $(cat /srv/broken); exit 1";
 const WORKING: &str = "exec sleep infinity";
 
 /// The service `app`, which runs a script.
@@ -18,12 +18,12 @@ struct CrashedApp {
 impl CrashedApp {
     fn boot(restart_delay: &str, parameters: &'static str) -> Self {
         let unit = format!(
-            "[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=sh /srv/app.sh\nRestart=on-failure\n\
-             RestartSec={restart_delay}\n"
+            "[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=sh /srv/app.sh\nExecReload=true\n\
+             Restart=on-failure\nRestartSec={restart_delay}\n"
         );
         let preparation = format!("echo '{unit}' >/etc/systemd/system/app.service");
         let host = with_agent(&preparation, &resources(BREAKABLE, "one", parameters));
-        host.sh("touch /srv/broken; systemctl kill -s KILL app");
+        host.sh("echo 0 >/srv/broken; systemctl kill -s KILL app");
         host.wait_for("mgmt status", "svc[app]");
         Self { host, parameters }
     }
@@ -59,6 +59,16 @@ fn a_service_in_a_restart_loop_must_recover_after_a_fix() {
     app.host.wait_for("mgmt status", "keeps failing");
     app.expect_rollback("exit 2");
     app.expect_rollback("sleep 3; exit 2");
+    app.expect_working_fix();
+}
+
+#[test]
+fn a_fix_replaces_a_process_that_is_about_to_crash() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let app = CrashedApp::boot("100ms", "state: running");
+    app.host.wait_for("mgmt status", "keeps failing");
+    app.host.sh("echo 5 >/srv/broken");
+    app.host.wait_for("pgrep -af '^sleep 5'", "sleep 5");
     app.expect_working_fix();
 }
 

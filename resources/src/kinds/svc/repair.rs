@@ -11,7 +11,7 @@ use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, Sy
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
 
-use super::crashes::CRASHES_MAX;
+use super::crashes::{CRASHES_MAX, RecentCrashes};
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::lost_process::LostProcess;
 use super::nginx::NginxWorkers;
@@ -596,6 +596,7 @@ impl Svc {
             Some(RefreshAction::Reload) => Ok(true),
             None => Ok(unit.can_reload
                 && !self.history.is_outdated(unit)
+                && !self.history.with_crashes(|crashes| crashes.needs_restart(Instant::now()))
                 && self
                     .manager()
                     .last_change(|path| self.files.contains(unit, path))
@@ -633,6 +634,10 @@ impl Svc {
             self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
         }
         let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;
+        if matches!(result, JobResult::Done) && matches!(job_type, JobType::Start | JobType::Restart) {
+            self.history.with_crashes(RecentCrashes::record_start);
+            self.history.subscriber().inspect(|subscriber| self.manager().record_start(*subscriber));
+        }
         let result = match result {
             JobResult::Done => return Ok(true),
             JobResult::Other(result) if result == "canceled" => return Ok(false),

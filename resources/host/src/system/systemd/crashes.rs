@@ -27,19 +27,21 @@ pub(super) struct CrashTracker {
     has_failed: bool,
     /// The invocation ID of the last run that crashed.
     crashed_run: Option<String>,
-    /// The invocation ID of a run that had already ended at the last change.
-    ended_run: Option<String>,
     has_new_crash: bool,
     is_down: bool,
 }
 
 impl CrashTracker {
-    /// Forgets earlier crashes, because the change may be their remedy. `seen` is the state that the subscriber last read.
-    pub(super) fn record_change(&mut self, seen: Option<&UnitStateDigest>, now: Instant) {
+    /// Forgets earlier crashes, because the change may be their remedy.
+    pub(super) const fn record_change(&mut self, now: Instant) {
         self.changed_at = Some(now);
         self.has_new_crash = false;
-        // That run may have ended before the subscription began. systemd reports it again when a job is queued.
-        self.ended_run = seen.and_then(UnitStateDigest::run_before_restart).map(str::to_owned);
+    }
+
+    /// Records that the subscriber started a new run. A crash of the previous run is not the fault of the change, even if
+    /// it came after the change began.
+    pub(super) const fn record_start(&mut self) {
+        self.has_new_crash = self.has_new_crash && self.is_down;
     }
 
     pub(super) fn record_result(&mut self, result: &str) {
@@ -51,7 +53,7 @@ impl CrashTracker {
         self.is_down = crashed_run.is_some();
         if self.is_down && self.crashed_run.as_deref() != crashed_run {
             self.crashed_run = crashed_run.map(str::to_owned);
-            self.has_new_crash |= self.crashed_run != self.ended_run;
+            self.has_new_crash = true;
         }
     }
 
@@ -94,7 +96,7 @@ mod tests {
     fn a_crash_is_new_once_and_a_clean_exit_is_none() {
         let start = Instant::now();
         let mut tracker = CrashTracker::default();
-        tracker.record_change(None, start);
+        tracker.record_change(start);
         end_run(&mut tracker, "a", "success");
         assert_eq!(tracker.take_crash("app", start), None);
         restart(&mut tracker, "b");
@@ -110,15 +112,17 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_before_the_subscription_is_not_blamed_on_a_change() {
+    fn a_crash_of_the_replaced_run_is_not_blamed_on_the_change() {
         let start = Instant::now();
         let mut tracker = CrashTracker::default();
-        let down = UnitStateDigest::new(ActiveState::Activating, "auto-restart".into(), "a".into(), None);
-        tracker.record_change(Some(&down), start);
+        tracker.record_change(start);
         end_run(&mut tracker, "a", "exit-code");
         restart(&mut tracker, "b");
+        tracker.record_start();
         assert_eq!(tracker.take_crash("app", start), None);
-        end_run(&mut tracker, "b", "exit-code");
+        restart(&mut tracker, "c");
+        end_run(&mut tracker, "c", "exit-code");
+        tracker.record_start();
         assert_eq!(tracker.take_crash("app", start), crash(true, true));
     }
 
@@ -129,7 +133,7 @@ mod tests {
         end_run(&mut tracker, "a", "exit-code");
         assert_eq!(tracker.take_crash("app", start), None);
         end_run(&mut tracker, "b", "exit-code");
-        tracker.record_change(None, start);
+        tracker.record_change(start);
         restart(&mut tracker, "c");
         assert_eq!(tracker.take_crash("app", start), None);
         end_run(&mut tracker, "c", "exit-code");

@@ -176,6 +176,11 @@ impl ServiceManager {
         self.registry.take_crashes(changed_since)
     }
 
+    /// Records that a subscriber has started or restarted its unit, so that crashes of earlier runs are not reported.
+    pub fn record_start(&self, subscriber: SubscriberId) {
+        self.registry.record_start(subscriber);
+    }
+
     /// Suppresses events for a subscriber while it changes the unit itself, until the returned value is dropped. What
     /// the subscriber reads last before the drop counts as seen.
     pub fn mute(&self, subscriber: SubscriberId) -> EventMute {

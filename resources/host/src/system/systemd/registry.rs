@@ -287,7 +287,7 @@ impl UnitSubscriptions {
     pub(super) fn mute(self: &Arc<Self>, subscriber: SubscriberId) -> EventMute {
         if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
             (subscription.mute_count, subscription.will_read) = (subscription.mute_count + 1, true);
-            subscription.crashes.record_change(subscription.seen_state.as_ref(), Instant::now());
+            subscription.crashes.record_change(Instant::now());
         }
         EventMute { registry: Arc::clone(self), subscriber }
     }
@@ -312,6 +312,13 @@ impl UnitSubscriptions {
     /// Handles an event that reports the `Result` of the unit at this path.
     pub(super) fn handle_result(&self, path: &str, result: &str) {
         self.lock().for_each_at(path, |subscription| subscription.crashes.record_result(result));
+    }
+
+    /// See [`CrashTracker::record_start`].
+    pub(super) fn record_start(&self, subscriber: SubscriberId) {
+        if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
+            subscription.crashes.record_start();
+        }
     }
 
     /// See [`CrashTracker::take_crash`].

@@ -29,7 +29,6 @@ use mgmt_engine::resource::{
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
 use mgmt_host::system::systemd::{ActiveState, EventMute, LoadState, ServiceManager, SystemdUnit};
-use tokio::time::Instant;
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KeptState, KindInfo, ParamProblem, ParamType, Params,
@@ -103,7 +102,8 @@ a list with `ordered: true`. If a service ignores some settings on reload, set `
 
 A notified unit that has failed is restarted, unless it is declared stopped or disabled, or is masked, a one-shot or a
 timer's job. If systemd is about to restart a notified service, mgmt restarts it without waiting for `RestartSec=`.
-A service in a restart loop is restarted instead of reloaded, unless you set `refresh: reload` or `refreshcmd`.
+If systemd restarted the service within the last minute, its process may be about to crash again, so mgmt restarts it
+instead of reloading it, unless you set `refresh: reload` or `refreshcmd`.
 A stopped unit without `state` stays stopped. If it is enabled, mgmt warns, unless it is a one-shot, is activated by a
 socket, timer or path unit, or has an unmet condition. To have a stopped unit started, set `state: running`.
 
@@ -424,7 +424,8 @@ impl Svc {
             decision => decision?,
         };
         if context.refresh_pending {
-            self.history.with_crashes(|crashes| crashes.record_notification(Instant::now()));
+            // The change behind the refresh may be the remedy.
+            self.history.with_crashes(std::mem::take);
         } else if self.desired.state == Some(RunState::Running) && !matches!(decision, UnitDecision::Drifted(_)) {
             self.check_crashes(&unit).await?;
         }

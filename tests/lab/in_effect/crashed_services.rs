@@ -68,8 +68,10 @@ fn a_fix_replaces_a_process_that_is_about_to_crash() {
     let app = CrashedApp::boot("100ms", "state: running");
     app.host.wait_for("mgmt status", "keeps failing");
     app.host.sh("echo 5 >/srv/broken");
-    app.host.wait_for("pgrep -af '^sleep 5'", "sleep 5");
-    app.expect_working_fix();
+    // The rollback clears the agent's record of the crashes.
+    app.expect_rollback("exit 2");
+    app.host.wait_for("test $(systemctl show -P NRestarts app) -gt 0 && pgrep -af '^sleep 5'", "sleep 5");
+    app.apply(WORKING, "one").shows(0, &["svc[app]: would be restarted", "refreshed: restarted", "is verified"]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// This many failed runs …
 pub(super) const CRASHES_MAX: usize = 3;
 /// … within this time make the resource fail.
-const CRASHES_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const CRASHES_WITHIN: Duration = Duration::from_secs(60);
 
 /// How the last runs of a service ended.
 #[derive(Debug, Default)]
@@ -17,8 +17,6 @@ pub(super) struct RecentCrashes {
     runs: VecDeque<(String, Instant)>,
     /// Whether the last run that was seen to end had no failure.
     pub(super) has_clean_exit: bool,
-    /// When a refresh found the service in a restart loop, unless mgmt has restarted the service since.
-    loop_notified_at: Option<Instant>,
 }
 
 impl RecentCrashes {
@@ -31,21 +29,6 @@ impl RecentCrashes {
         if self.runs.len() > CRASHES_MAX {
             self.runs.pop_front();
         }
-    }
-
-    /// Forgets the failed runs, because the change behind a refresh may be their remedy.
-    pub(super) fn record_notification(&mut self, now: Instant) {
-        let loop_notified_at = if self.are_at_least(CRASHES_MAX, now) { Some(now) } else { self.loop_notified_at };
-        *self = Self { loop_notified_at, ..Self::default() };
-    }
-
-    pub(super) const fn record_start(&mut self) {
-        self.loop_notified_at = None;
-    }
-
-    /// Whether the present run belongs to a restart loop. A reload might not keep it from crashing like the others.
-    pub(super) fn needs_restart(&self, now: Instant) -> bool {
-        self.loop_notified_at.is_some_and(|at| now.duration_since(at) < CRASHES_WITHIN)
     }
 
     /// Whether at least `count` runs have failed lately.
@@ -66,20 +49,5 @@ mod tests {
         crashes.record("c", start);
         assert!(crashes.are_at_least(CRASHES_MAX, start));
         assert!(!crashes.are_at_least(1, start + CRASHES_WITHIN));
-    }
-
-    #[test]
-    fn only_a_service_in_a_loop_needs_a_restart_and_only_once() {
-        let mut crashes = RecentCrashes::default();
-        let now = Instant::now();
-        crashes.record("a", now);
-        crashes.record_notification(now);
-        assert!(!crashes.needs_restart(now));
-        ["b", "c", "d"].iter().for_each(|run| crashes.record(run, now));
-        crashes.record_notification(now);
-        crashes.record_notification(now);
-        assert!(crashes.needs_restart(now) && !crashes.are_at_least(1, now));
-        crashes.record_start();
-        assert!(!crashes.needs_restart(now));
     }
 }

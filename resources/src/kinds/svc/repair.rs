@@ -11,7 +11,7 @@ use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, Sy
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
 
-use super::crashes::{CRASHES_MAX, RecentCrashes};
+use super::crashes::{CRASHES_MAX, CRASHES_WITHIN};
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::lost_process::LostProcess;
 use super::nginx::NginxWorkers;
@@ -596,13 +596,20 @@ impl Svc {
             Some(RefreshAction::Reload) => Ok(true),
             None => Ok(unit.can_reload
                 && !self.history.is_outdated(unit)
-                && !self.history.with_crashes(|crashes| crashes.needs_restart(Instant::now()))
                 && self
                     .manager()
                     .last_change(|path| self.files.contains(unit, path))
                     .is_none_or(|at| at < unit.started_at)
-                && self.environment.changed(self.manager(), unit).await?.is_none()),
+                && self.environment.changed(self.manager(), unit).await?.is_none()
+                && !self.may_be_in_restart_loop(unit).await?),
         }
+    }
+
+    /// Whether systemd started the present run lately, after another one ended. This asks systemd, because a plan and a
+    /// rollback do not have the resource's history.
+    async fn may_be_in_restart_loop(&self, unit: &SystemdUnit) -> Result<bool, Fault> {
+        let is_young = Clock::wall().duration_since(unit.started_at).is_ok_and(|age| age < CRASHES_WITHIN);
+        Ok(is_young && self.restart_count().await?.is_some_and(|count| count != "0"))
     }
 
     /// Takes the host out of its load balancers, unless the service is down anyway.
@@ -635,7 +642,6 @@ impl Svc {
         }
         let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;
         if matches!(result, JobResult::Done) && matches!(job_type, JobType::Start | JobType::Restart) {
-            self.history.with_crashes(RecentCrashes::record_start);
             self.history.subscriber().inspect(|subscriber| self.manager().record_start(*subscriber));
         }
         let result = match result {

@@ -453,11 +453,13 @@ fn after_a_restore_a_collector_keeps_newer_exports_until_the_exporter_publishes(
     let restored = admin.run_command(["snapshot", "restore", backup]);
     assert_eq!(restored.code, 0, "{}", restored.err);
     stage.peers.get("a").restart();
-    // Once this edit has come back through the store, the host has seen the restored exports too.
+    stage.peers.wait_until_settled(1, 0);
+    // The host has a copy of the store now, so the graph with this edit includes the restored exports.
     stage.edit("a", "i am f3a", "edited");
     stage.wait_for_contents(&stage.copy("a", "f3a"), "edited, exported by a\n");
     assert_eq!(fs::read_to_string(&copy).unwrap(), "newer, exported by b\n");
 
-    assert_eq!(admin.run_command(["exports", "--forget", "b"]).code, 0);
+    let forgotten = admin.run_command(["exports", "--forget", "b"]);
+    assert_eq!(forgotten.code, 0, "{}", forgotten.err);
     stage.wait_for_log("a", "file[f3b@b]: no longer exported by b");
 }

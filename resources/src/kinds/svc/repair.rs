@@ -347,10 +347,12 @@ impl Svc {
         if unit.awaits_restart()
             && let Some(result) = self.unit_result().await
         {
-            self.history.with_crashes(|crashes| match result.as_str() {
-                "success" => crashes.has_clean_exit = true,
-                _ => crashes.record(&unit.invocation_id, Instant::now()),
-            });
+            if result != "success" {
+                self.history.with_crashes(|crashes| crashes.record(&unit.invocation_id, Instant::now()));
+            } else if self.manager().read_activity(&self.unit).await?.invocation_id == unit.invocation_id {
+                // A new run resets the result, so "success" counts only if none has started in the meantime.
+                self.history.with_crashes(|crashes| crashes.has_clean_exit = true);
+            }
         }
         if is_failing() {
             let message =

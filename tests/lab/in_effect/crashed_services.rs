@@ -36,7 +36,7 @@ impl CrashedApp {
 
     fn expect_rollback(&self, script: &str) {
         self.apply(script, "one").shows(1, &["Verification failed: svc[app]", "Rolled back to version 1"]);
-        assert_eq!(self.host.read("/srv/app.sh").unwrap(), BREAKABLE);
+        assert_eq!(self.host.read("/srv/app.sh").as_deref(), Some(BREAKABLE));
     }
 
     fn expect_working_fix(&self) {

@@ -18,6 +18,11 @@ pub(crate) fn waits_for_systemd(resource: &ResourceFacts) -> bool {
     resource.reason == Some(Reason::NotReady) && is_unit()
 }
 
+/// Whether a resource is failing, or is a crashed service that systemd has yet to restart.
+pub(crate) fn is_failing_or_down(resource: &ResourceFacts) -> bool {
+    resource.is_failing() || waits_for_systemd(resource)
+}
+
 /// The services that a changed resource notifies.
 pub(crate) fn notified_services(graph: &Graph, is_changed: impl Fn(&Id) -> bool) -> BTreeSet<String> {
     let id = |number: usize| &graph.vertices()[number].id;

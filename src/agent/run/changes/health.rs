@@ -9,7 +9,7 @@ use mgmt_engine::Id;
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 
-use crate::change::failing_services::waits_for_systemd;
+use crate::change::failing_services::is_failing_or_down;
 use crate::handover::open_apply::OpenApply;
 use crate::run::control_handler::AgentControlHandler;
 
@@ -29,9 +29,7 @@ pub(super) struct AppliedHealth {
 fn exemption(resource: &ResourceFacts, open: &OpenApply, is_dry_run: bool) -> Option<&'static str> {
     match resource.reason {
         _ if resource.lasting_state() == VertexState::Held => Some("needs confirmation"),
-        _ if open.ignored.contains(&resource.name) && (resource.is_failing() || waits_for_systemd(resource)) => {
-            Some("was already failing")
-        }
+        _ if open.ignored.contains(&resource.name) && is_failing_or_down(resource) => Some("was already failing"),
         _ if open.terms.is_unrelated(&resource.name) && resource.is_failing() => {
             Some("failing, and unrelated to the revocation")
         }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::health::{applied_health, is_existing_problem};
 use super::host::ChangedHost;
 use crate::change::checks::run_check;
-use crate::change::failing_services::{services_with_fix, waits_for_systemd};
+use crate::change::failing_services::{is_failing_or_down, services_with_fix, waits_for_systemd};
 use crate::change::machine::{
     ChangeAction, ChangeEvent, ChangeMachine, ChangeStage, FailureDecision, HostStep, OpenChange, Transition,
     VerificationSample,
@@ -476,7 +476,7 @@ impl LocalChange {
             sleep(IDLE_POLL_INTERVAL).await;
             idle_looks = if control.has_work(&BTreeSet::new()) { 0 } else { idle_looks + 1 };
         }
-        let failing = control.health().resources.into_iter().filter(|it| it.is_failing() || waits_for_systemd(it));
+        let failing = control.health().resources.into_iter().filter(is_failing_or_down);
         let failing = some_of(failing.map(|resource| resource.name));
         if !failing.is_empty() {
             remarks.push(format!("still failing after the rollback: {failing}. See `mgmt status`"));

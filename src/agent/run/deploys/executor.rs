@@ -19,7 +19,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::change::checks::run_check;
-use crate::change::failing_services::{services_with_fix, waits_for_systemd};
+use crate::change::failing_services::{is_failing_or_down, services_with_fix};
 use crate::change::login_groups::LoginGroups;
 use crate::change::machine::{ChangeEvent, ChangeStage, HostStep, VerificationSample};
 use crate::change::verification::ResourceHealth;
@@ -117,7 +117,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
 /// The first resources that verification ignores, and that are still failing.
 fn earlier_failures(facts: &HealthFacts) -> Vec<String> {
     let ignored = facts.resources.iter().filter(|it| it.role == VerificationRole::Ignored);
-    let failing = ignored.filter(|it| it.is_failing() || waits_for_systemd(it));
+    let failing = ignored.filter(|it| is_failing_or_down(it));
     Unverified::from_iter(failing.map(|it| &it.name)).names
 }
 

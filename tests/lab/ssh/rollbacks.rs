@@ -96,8 +96,33 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
 
     // A crash ends the verification, long before systemd restarts the service.
     a.write(drop_in, "[Service]\nRestart=on-failure\nRestartSec=1h\n");
+    // With the worker's restarts still counted, the crash would be reported as part of a restart loop.
+    a.sh("systemctl daemon-reload && systemctl restart app && systemctl reset-failed app");
     write_service(&hosts, "4");
     hosts.expect(&format!("{APPLY} --soak 30s"), 1, &["stopped during verification"]);
+}
+
+#[test]
+fn a_service_that_has_crashed_must_recover_after_a_fix() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a"], &[]);
+    let a = &hosts["a"];
+    a.write("/etc/systemd/system/app.service.d/restart.conf", "[Service]\nRestart=on-failure\nRestartSec=1h\n");
+    let apply = format!("{APPLY} --rollback");
+    write_service(&hosts, "infinity");
+    hosts.expect(&apply, 0, &[]);
+    a.sh("systemctl kill -s KILL app");
+    a.wait_for("systemctl show -P SubState app", "auto-restart");
+
+    write_service(&hosts, "0");
+    hosts.expect(&apply, 1, &["svc[app]", "rolled back on a"]);
+    a.sh("grep -q 'sleep infinity' /etc/systemd/system/app.service");
+
+    a.sh("systemctl kill -s KILL app");
+    a.wait_for("systemctl show -P SubState app", "auto-restart");
+    write_service(&hosts, "9999");
+    hosts.expect(&format!("{apply} --json"), 0, &[r#""result":"verified""#]);
+    a.sh("pgrep -f '^sleep 9999'");
 }
 
 #[test]

@@ -17,15 +17,17 @@ mod provisional;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_base::wording::RecordedDrift;
-use mgmt_engine::reason::Deferral;
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{Cause, CheckContext, Fault, Purpose};
 use mgmt_engine::schedule::PausedVertices;
 use mgmt_engine::{Graph, Id};
 use mgmt_host::Machine;
 use mgmt_host::system::packages::Conffiles;
+use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::UsedValues;
 
 use crate::exchange::embed_sources::ExportFailure;
+use crate::kinds::subject_of;
 use certain::{dependencies, predict_all};
 use files::PlannedFile;
 use predict::predict;
@@ -91,16 +93,18 @@ impl Plan {
         all
     }
 
-    /// The units that have failed, and that an apply would try to start again.
+    /// The units that have failed, or that wait for systemd, as a crashed service does until `RestartSec=` has passed.
     pub fn failed_units(&self, graph: &Graph) -> BTreeSet<Id> {
         let has_failed = |result: &PlannedResult| match result {
             PlannedResult::WouldChange { drift, .. } => RecordedDrift::from(&**drift) == RecordedDrift::ServiceFailed,
+            PlannedResult::Deferred(deferral) => deferral.reason == Reason::NotReady,
             _ => false,
         };
         let results = self.results.iter().enumerate();
         let failed =
             results.filter(|(number, result)| has_failed(self.provisional.get(number).map_or(result, |it| &it.result)));
-        failed.map(|(number, _)| graph.vertices()[number].id.clone()).collect()
+        let ids = failed.map(|(number, _)| &graph.vertices()[number].id);
+        ids.filter(|id| subject_of(id) == Subject::Unit).cloned().collect()
     }
 
     /// The number of vertices with each answer. Answers other than `ok` are left out if no vertex has them.

@@ -15,6 +15,7 @@ mod not_running;
 pub(crate) mod objects;
 mod refresh_command;
 mod repair;
+mod restart_loops;
 mod sockets;
 
 use std::collections::BTreeSet;
@@ -81,7 +82,9 @@ starting it, and reports a failure if it has exited. If the agent cannot reach s
 wait and the host's health is WARNING.
 
 A service in a systemd restart loop counts as failed after three failures within a minute. Under `mgmt apply`, one crash
-is enough, if it comes within five seconds after systemd restarted the service.
+is enough, if it comes within five seconds after systemd restarted the service, or after mgmt started or refreshed a
+service that had crashed. `mgmt apply` waits for systemd to restart a crashed service only if `RestartSec=` is at most 30
+seconds, and otherwise reports a failure. A service that exited cleanly counts as running while it waits for its restart.
 
 An active socket, timer or path unit can restart a stopped service. mgmt logs which units can restart the service, so
 that you can stop them too.
@@ -415,7 +418,15 @@ impl Svc {
         if self.desired == DesiredUnitState::default() {
             return Ok(CheckResult::Converged);
         }
-        let unit = self.read_unit().await?;
+        let mut unit = self.read_unit().await?;
+        // A plan shows a restart loop, even if it meets the service while that runs.
+        if context.purpose != Purpose::Converge
+            && !context.refresh_pending
+            && self.desired.state == Some(RunState::Running)
+            && self.may_be_in_restart_loop(&unit).await?
+        {
+            unit = self.follow_young_run().await?;
+        }
         if let Some(subscriber) = self.history.subscriber() {
             self.manager().record_kept(subscriber, &unit, self.desired.words())?;
         }
@@ -448,8 +459,9 @@ impl Svc {
                     false => CheckResult::Drifted(UnitDrift { lost_ports, ..UnitDrift::default() }),
                 })
             }
-            // The refresh restarts the service, so that a fix does not have to wait for `RestartSec=`.
-            UnitDecision::Wait(_) if context.refresh_pending && unit.awaits_restart() => Ok(CheckResult::Converged),
+            UnitDecision::Wait(awaited) if unit.awaits_restart() => {
+                self.judge_between_runs(&unit, awaited, context).await
+            }
             UnitDecision::Wait(awaited) => Ok(CheckResult::not_ready(awaited)),
             UnitDecision::Drifted(drift) => {
                 Ok(CheckResult::Drifted(UnitDrift { is_notified: context.refresh_pending, ..drift }))

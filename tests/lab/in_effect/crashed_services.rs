@@ -91,3 +91,32 @@ fn an_unrelated_change_neither_waits_for_a_crashed_service_nor_hides_it() {
         app.apply(BREAKABLE, motd).shows(1, &[version, "svc[app] (was already failing)"]);
     }
 }
+
+#[test]
+fn a_single_run_judges_a_service_between_runs_by_how_the_last_one_ended() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = SystemdHost::boot();
+    host.write(
+        "/etc/systemd/system/app.service",
+        "[Service]\nExecStart=sh /srv/app.sh\nRestart=always\nRestartSec=1h\n",
+    );
+    let run = |command: &str, script: &str| {
+        host.write("/srv/site/graph.yaml", &format!("resources: {{{}}}", resources(script, "one", "state: running")));
+        host.run_any(&["sh", "-c", &format!("mgmt {command} /srv/site 2>&1")])
+    };
+    let worker = "until test -e /srv/done; do sleep 0.1; done; exit $(cat /srv/done)";
+    let end_run = |code: u8| {
+        host.sh(&format!("echo {code} >/srv/code; mv /srv/code /srv/done"));
+        host.wait_for("systemctl show -P SubState app", "auto-restart");
+    };
+    run("apply", worker).shows(0, &["svc[app]"]);
+    end_run(0);
+    run("plan --detailed-exitcode", worker).shows(0, &[]);
+    run("apply", worker).shows(0, &["ms: 3 ok"]);
+
+    host.sh("rm /srv/done; systemctl restart app");
+    end_run(1);
+    run("apply", worker).shows(1, &["app.service has crashed, and systemd waits 3600 s"]);
+    run("apply", "sleep 3; exit 1").shows(1, &["svc[app]", "Result=exit-code"]);
+    run("apply", WORKING).shows(0, &["restarted"]);
+}

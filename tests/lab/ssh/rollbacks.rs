@@ -103,16 +103,23 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
 }
 
 #[test]
-fn a_service_that_has_crashed_must_recover_after_a_fix() {
+fn a_crashed_service_causes_a_rollback_only_if_its_fix_fails() {
     needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
     let hosts = SshHosts::boot(&["a"], &[]);
     let a = &hosts["a"];
-    a.write("/etc/systemd/system/app.service.d/restart.conf", "[Service]\nRestart=on-failure\nRestartSec=1h\n");
+    let drop_in = "/etc/systemd/system/app.service.d/restart.conf";
+    a.write(drop_in, "[Service]\nRestart=on-failure\nRestartSec=1h\n");
     let apply = format!("{APPLY} --rollback");
     write_service(&hosts, "infinity");
     hosts.expect(&apply, 0, &[]);
     a.sh("systemctl kill -s KILL app");
     a.wait_for("systemctl show -P SubState app", "auto-restart");
+    let expect_unrelated_change = |path: &str, fault: &str| {
+        hosts.expect(&format!("echo '  - {{path: {path}, content: new}}' >>/srv/site/graph.yaml"), 0, &[]);
+        hosts.expect(&apply, 1, &[fault, "svc[app] (was already failing)"]);
+        assert_eq!(a.read(path).as_deref(), Some("new"));
+    };
+    expect_unrelated_change("/srv/one", "app.service has crashed");
 
     write_service(&hosts, "0");
     hosts.expect(&apply, 1, &["svc[app]", "rolled back on a"]);
@@ -123,6 +130,13 @@ fn a_service_that_has_crashed_must_recover_after_a_fix() {
     write_service(&hosts, "9999");
     hosts.expect(&format!("{apply} --json"), 0, &[r#""result":"verified""#]);
     a.sh("pgrep -f '^sleep 9999'");
+
+    // This loop spends nearly all of its time running.
+    let crashing = "ExecStart=\nExecStart=/bin/sh -c 'sleep 3; exit 1'\nRestart=on-failure\nRestartSec=500ms";
+    a.write(drop_in, &format!("[Unit]\nStartLimitIntervalSec=0\n[Service]\n{crashing}\n"));
+    a.sh("systemctl daemon-reload && systemctl restart app");
+    a.wait_for("test $(systemctl show -P NRestarts app) -gt 0 && echo restarted", "restarted");
+    expect_unrelated_change("/srv/two", "app.service keeps failing");
 }
 
 #[test]

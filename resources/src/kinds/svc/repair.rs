@@ -1,6 +1,6 @@
 //! Brings a unit into its desired state, refreshes it, and explains failures.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use mgmt_engine::Clock;
 use mgmt_engine::redaction::blank_secrets;
@@ -11,12 +11,12 @@ use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, Sy
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
 
-use super::crashes::{CRASHES_MAX, CRASHES_WITHIN};
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::lost_process::LostProcess;
 use super::nginx::NginxWorkers;
 use super::not_running::StoppedRefresh;
 use super::refresh_command::RefreshCommand;
+use super::restart_loops::{RESTARTED_RUN_MIN, RunEnd};
 use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
 use crate::kinds::svc::init_script::{InitScript, has_dead_daemon};
@@ -34,9 +34,6 @@ const RELOADS_MAX: usize = 3;
 const ENDED_BY_SIGNAL: &str = "2";
 /// How long a service must run after its start, if somebody waits for the result.
 const SECOND_LOOK_DELAY: Duration = Duration::from_secs(1);
-/// How long it must then run after systemd has restarted it, and how often it is read meanwhile.
-const RESTARTED_RUN_MIN: Duration = Duration::from_secs(5);
-const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
 /// The age of drift that was reverted within a moment. It includes the second by which an event may be late.
 const INSTANT_REPAIR_MAX: Duration = Duration::from_millis(1500);
 /// For this long, a service that systemd calls active may still be about to read its files, and so meet longer drift.
@@ -281,6 +278,9 @@ impl Svc {
         // It has crashed since mgmt's last start, so the usual second proves nothing.
         let time = if drift.failed && started_before { RESTARTED_RUN_MIN } else { SECOND_LOOK_DELAY };
         self.confirm_running_for(time, "start", context).await?;
+        if drift.failed {
+            self.confirm_recovery("start", context).await?;
+        }
         Ok(true)
     }
 
@@ -299,7 +299,7 @@ impl Svc {
     }
 
     /// Whether somebody waits for the result. Otherwise, later events show a failure soon enough.
-    fn is_result_awaited(&self) -> bool {
+    pub(super) fn is_result_awaited(&self) -> bool {
         self.host.single_run || self.host.safety.is_verifying()
     }
 
@@ -335,55 +335,28 @@ impl Svc {
         Err(self.explain(format!("{} exited within {time} after its {action}", self.unit), &before).await)
     }
 
-    /// Fails if the service keeps failing, although systemd restarts it each time.
-    pub(super) async fn check_crashes(&self, unit: &SystemdUnit) -> Result<(), Fault> {
-        // Nobody should wait a minute for a result, so this then relies on the restarts that systemd has counted.
-        let was_restarted = self.is_result_awaited() && self.restart_count().await?.is_some_and(|count| count != "0");
-        let limit = if was_restarted { 1 } else { CRASHES_MAX };
-        let is_failing = || self.history.with_crashes(|crashes| crashes.are_at_least(limit, Instant::now()));
-        // A worker may exit cleanly every few seconds. If each of its runs were followed, its check would never rest.
-        let is_suspect = was_restarted && !self.history.with_crashes(|crashes| crashes.has_clean_exit);
-        let unit = if is_suspect && !is_failing() { &self.follow_young_run().await? } else { unit };
-        if unit.awaits_restart()
-            && let Some(result) = self.unit_result().await
-        {
-            if result != "success" {
-                self.history.with_crashes(|crashes| crashes.record(&unit.invocation_id, Instant::now()));
-            } else if self.manager().read_activity(&self.unit).await?.invocation_id == unit.invocation_id {
-                // A new run resets the result, so "success" counts only if none has started in the meantime.
-                self.history.with_crashes(|crashes| crashes.has_clean_exit = true);
-            }
+    /// Follows a service that was crashing before `action` for longer than usual. Only a single run has to, because an
+    /// agent sees later crashes.
+    async fn confirm_recovery(&self, action: &str, context: &ApplyContext) -> Result<(), Fault> {
+        let has_time = context.deadline.is_none_or(|deadline| deadline > Instant::now() + 2 * RESTARTED_RUN_MIN);
+        if !self.host.single_run || !self.unit.ends_with(".service") || !has_time {
+            return Ok(());
         }
-        if is_failing() {
-            let message =
-                format!("{0} keeps failing, and systemd keeps restarting it; see `journalctl -u {0}`", self.unit);
-            return Err(Fault::new(message));
+        let run = self.manager().read_activity(&self.unit).await?;
+        let unit = tokio::select! {
+            biased;
+            () = context.stop.wait_for(Urgency::Cancel) => return Ok(()),
+            unit = self.follow_young_run() => unit?,
+        };
+        if unit.active != ActiveState::Failed && self.last_run_end(&unit).await? != Some(RunEnd::Crash) {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    /// Reads the service until it waits for a restart, or its present run has lasted long enough.
-    async fn follow_young_run(&self) -> Result<SystemdUnit, Fault> {
-        let start = self.manager().type_property(&self.unit, "ExecMainStartTimestamp").await?;
-        let start = UNIX_EPOCH + Duration::from_micros(start.and_then(|micros| micros.parse().ok()).unwrap_or(0));
-        let age = Clock::wall().duration_since(start).unwrap_or(Duration::ZERO);
-        let deadline = Instant::now() + RESTARTED_RUN_MIN.saturating_sub(age);
-        loop {
-            let unit = self.manager().read_unit(&self.unit).await?;
-            if unit.awaits_restart() || Instant::now() >= deadline {
-                return Ok(unit);
-            }
-            tokio::time::sleep(RESTARTED_RUN_POLL).await;
-        }
-    }
-
-    /// How often systemd has restarted the service by itself.
-    async fn restart_count(&self) -> Result<Option<String>, Fault> {
-        self.manager().type_property(&self.unit, "NRestarts").await
+        let seconds = RESTARTED_RUN_MIN.as_secs();
+        Err(self.explain(format!("{} crashed again within {seconds} s after its {action}", self.unit), &run).await)
     }
 
     /// The `Result` property of the unit, such as `exit-code`.
-    async fn unit_result(&self) -> Option<String> {
+    pub(super) async fn unit_result(&self) -> Option<String> {
         self.manager().type_property(&self.unit, "Result").await.ok().flatten()
     }
 
@@ -403,6 +376,8 @@ impl Svc {
         }
         let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating);
         let is_requested = self.host.safety.restarts.is_requested(&self.exclusive_name());
+        let was_crashing =
+            unit.active == ActiveState::Failed || unit.awaits_restart() || self.may_be_in_restart_loop(&unit).await?;
         let applied = match &self.refreshcmd {
             _ if !is_running => self.refresh_stopped(&unit, &sockets, context).await?,
             _ if is_requested => {
@@ -417,6 +392,9 @@ impl Svc {
         }
         Ok(match applied {
             Applied::Changed { summary, .. } => {
+                if was_crashing {
+                    self.confirm_recovery("refresh", context).await?;
+                }
                 Applied::changed(self.with_port_warning(summary.into(), &sockets).await?)
             }
             unchanged => self.port_warning(&sockets).await.map(|_| unchanged)?,
@@ -605,13 +583,6 @@ impl Svc {
                 && self.environment.changed(self.manager(), unit).await?.is_none()
                 && !self.may_be_in_restart_loop(unit).await?),
         }
-    }
-
-    /// Whether systemd started the present run lately, after another one ended. This asks systemd, because a plan and a
-    /// rollback do not have the resource's history.
-    async fn may_be_in_restart_loop(&self, unit: &SystemdUnit) -> Result<bool, Fault> {
-        let is_young = Clock::wall().duration_since(unit.started_at).is_ok_and(|age| age < CRASHES_WITHIN);
-        Ok(is_young && self.restart_count().await?.is_some_and(|count| count != "0"))
     }
 
     /// Takes the host out of its load balancers, unless the service is down anyway.

@@ -186,8 +186,7 @@ fn two_hundred_services_and_five_hundred_packages_in_one_graph() {
         let start = Instant::now();
         let ended =
             host.run_any(&["mgmt", "apply", "--prefix", "/var/lib/large", "/etc/mgmt/large.yaml"]).expect_code(0);
-        let all = ended.out + &ended.err;
-        let last = all.lines().last().unwrap_or_default();
+        let last = ended.out.lines().last().unwrap_or_default();
         print_result(&format!(
             "{services} services and {packages} packages, {what}: {:.2} s: {last}",
             start.elapsed().as_secs_f64()

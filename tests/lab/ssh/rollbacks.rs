@@ -85,7 +85,7 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     write_service(&hosts, "infinity");
     hosts.expect(APPLY, 0, &["1 changed"]);
     write_service(&hosts, "3");
-    hosts.expect(APPLY, 1, &["stopped during verification"]);
+    hosts.expect(APPLY, 1, &["failed: a: svc[app]"]);
     a.sh("grep -q 'sleep 3' /etc/systemd/system/app.service");
 
     // A worker that exits cleanly passes, although systemd keeps restarting it.

@@ -94,12 +94,11 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     write_service(&hosts, "3; exit 0");
     hosts.expect(&format!("{APPLY} --soak 8s --json"), 0, &[r#""result":"verified""#]);
 
-    // A crash ends the verification, long before systemd restarts the service.
+    // A crash ends the verification, long before systemd restarts the service. The resource or the verification may be
+    // the first to report it.
     a.write(drop_in, "[Service]\nRestart=on-failure\nRestartSec=1h\n");
-    // With the worker's restarts still counted, the crash would be reported as part of a restart loop.
-    a.sh("systemctl daemon-reload && systemctl restart app && systemctl reset-failed app");
     write_service(&hosts, "4");
-    hosts.expect(&format!("{APPLY} --soak 30s"), 1, &["stopped during verification"]);
+    hosts.expect(&format!("{APPLY} --soak 30s"), 1, &["journalctl -u app", "1 failed"]);
 }
 
 #[test]

@@ -13,7 +13,8 @@ prepare: |
   rm -rf /var/lib/docker/runtimes
 shell: |
   page() { curl -sm 5 127.0.0.1:$1 || echo closed; }
-  inside() { docker exec it sh -c "$1"; }
+  # Docker forwards the two output streams separately, so their lines could arrive in either order.
+  inside() { docker exec it sh -c "exec 2>&1; $1"; }
   containers() { docker ps -aq | xargs -r docker inspect -f '{{.Name}} {{.State.Status}} {{.HostConfig.RestartPolicy.Name}}' | grep -v other; }
   process() { docker inspect -f '{{.Id}} {{.State.Pid}}' $1; }
   web() { apply "docker_container: [{name: it, image: box, command: ${1:-httpd -f}, ports: ['8080:80'], $2}]"; }

@@ -30,6 +30,8 @@ cases:
 - name: a phased update has not arrived
   before: |
     apt-get install -qq linux db
+    # Even at 0 %, apt gives the update to about one machine ID in a hundred. This is not one of them.
+    echo 'APT::Machine-ID "00000000000000000000000000000001";' >/etc/apt/apt.conf.d/machine-id
     deb stable/main db 3 'Phased-Update-Percentage: 0'; publish stable; apt-get update -qq
   expect: same
   run_says: 'deferred due to phasing: db.'

@@ -53,6 +53,7 @@ pub struct Safeguards {
     is_restart_due: AtomicBool,
     repeats_no_commands: AtomicBool,
     is_verifying: AtomicBool,
+    is_deploying: AtomicBool,
 }
 
 impl Safeguards {
@@ -77,6 +78,7 @@ impl Safeguards {
             is_restart_due: AtomicBool::default(),
             repeats_no_commands: AtomicBool::default(),
             is_verifying: AtomicBool::default(),
+            is_deploying: AtomicBool::default(),
         }
     }
 
@@ -126,6 +128,16 @@ impl Safeguards {
     /// See [`Safeguards::set_verifying`].
     pub fn is_verifying(&self) -> bool {
         self.is_verifying.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether this host is verifying a deploy. A service then has to survive its start.
+    pub fn set_deploying(&self, is_on: bool) {
+        self.is_deploying.store(is_on, Ordering::Relaxed);
+    }
+
+    /// See [`Safeguards::set_deploying`].
+    pub fn is_deploying(&self) -> bool {
+        self.is_deploying.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_restart_due(&self) -> bool {

@@ -77,9 +77,9 @@ you declare both a unit and its alias, such as `ssh` and `sshd`, their states mu
 mgmt calls systemd over D-Bus and waits until the unit has started or stopped, even if another program began the start
 or stop. A failed unit counts as stopped. If a start fails, the error includes systemd's reason and the unit's last
 journal lines. The agent retries at increasing intervals, or as soon as a dependency changes. A hung start is cancelled
-after `meta.timeout`, or when mgmt gets a second Ctrl-C or SIGTERM. `mgmt apply` rechecks a service one second after
-starting it, and reports a failure if it has exited. If the agent cannot reach systemd for ten seconds, its services
-wait and the host's health is WARNING.
+after `meta.timeout`, or when mgmt gets a second Ctrl-C or SIGTERM. `mgmt apply` and deploys recheck a service one
+second after starting it, and report a failure if it has exited. If the agent cannot reach systemd for ten seconds, its
+services wait and the host's health is WARNING.
 
 A service in a systemd restart loop counts as failed after three failures within a minute. Under `mgmt apply`, one crash
 is enough, if it comes within five seconds after systemd restarted the service, or after mgmt started or refreshed a

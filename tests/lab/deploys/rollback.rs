@@ -234,6 +234,20 @@ fn crashes_that_systemd_hides_restart_the_soak_and_the_third_rolls_back() {
 }
 
 #[test]
+fn a_service_that_exits_cleanly_right_after_its_restart_is_rolled_back() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let host = host_with_restarted_app();
+    deploy_app(&host, "exec sleep infinity", "1s").expect_code(0);
+    // With these delays, the unit does not reach systemd's start limit.
+    for delay in ["3s", "1h"] {
+        host.write("/etc/systemd/system/app.service.d/slow.conf", &format!("[Service]\nRestartSec={delay}\n"));
+        host.sh("systemctl daemon-reload");
+        deploy_app(&host, &format!("echo {delay}"), "2s").shows(5, &["rolled back to version 1", "svc[app]"]);
+        host.wait_for("systemctl show -P SubState app", "running");
+    }
+}
+
+#[test]
 fn a_fix_for_a_crashing_service_passes_only_if_it_works() {
     needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
     let host = host_with_restarted_app();

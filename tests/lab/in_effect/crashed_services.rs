@@ -84,6 +84,14 @@ fn a_fix_does_not_wait_for_systemd_to_restart_the_service() {
 }
 
 #[test]
+fn a_crashed_service_can_be_stopped() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let app = CrashedApp { parameters: "state: stopped", ..CrashedApp::boot("1h", "state: running") };
+    app.apply(BREAKABLE, "one").shows(0, &["is verified"]);
+    assert_eq!(app.host.sh("systemctl show -P SubState app"), "dead\n");
+}
+
+#[test]
 fn an_unrelated_change_neither_waits_for_a_crashed_service_nor_hides_it() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let app = CrashedApp::boot("1h", "state: running");

@@ -11,7 +11,7 @@ use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, Sy
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
 
-use super::decide::{RefreshAction, UnitDecision, UnitDrift};
+use super::decide::{RefreshAction, RunState, UnitDecision, UnitDrift};
 use super::lost_process::LostProcess;
 use super::nginx::NginxWorkers;
 use super::not_running::StoppedRefresh;
@@ -303,13 +303,14 @@ impl Svc {
         self.host.single_run || self.host.safety.is_verifying()
     }
 
-    /// Reads a service again some time after `action`, if somebody waits for the result.
+    /// Reads a service again some time after `action`, if a command or a deploy waits for the result.
     pub(super) async fn confirm_running(&self, action: &str, context: &ApplyContext) -> Result<(), Fault> {
         self.confirm_running_for(SECOND_LOOK_DELAY, action, context).await
     }
 
     async fn confirm_running_for(&self, time: Duration, action: &str, context: &ApplyContext) -> Result<(), Fault> {
-        if !self.is_result_awaited() || !self.unit.ends_with(".service") {
+        let is_judged = self.is_result_awaited() || self.host.safety.is_deploying();
+        if !is_judged || !self.unit.ends_with(".service") {
             return Ok(());
         }
         let before = self.manager().read_activity(&self.unit).await?;
@@ -612,6 +613,9 @@ impl Svc {
         } else {
             self.environment.record(&self.files);
             self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
+        }
+        if self.desired.state == Some(RunState::Stopped) {
+            self.history.subscriber().inspect(|subscriber| self.manager().record_stop(*subscriber));
         }
         let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;
         if matches!(result, JobResult::Done) && matches!(job_type, JobType::Start | JobType::Restart) {

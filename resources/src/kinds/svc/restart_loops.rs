@@ -114,7 +114,7 @@ impl Svc {
         Ok(is_young && self.was_restarted().await?)
     }
 
-    /// How often systemd has restarted the service by itself.
+    /// How often systemd has restarted the service automatically.
     pub(super) async fn restart_count(&self) -> Result<Option<String>, Fault> {
         self.manager().type_property(&self.unit, "NRestarts").await
     }

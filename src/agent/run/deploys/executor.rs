@@ -139,6 +139,7 @@ impl DeployExecutor {
         match action {
             DeployAction::AwaitOffer(delay) => {
                 self.events = None;
+                control.host.safety.set_deploying(false);
                 control.host.safety.restarts.request(None);
                 deploys.retry.lock().take_if(|it| *it == RetryRequest::Begun && delay != Some(Duration::ZERO));
                 return self.follower.await_offer(delay).await;
@@ -171,7 +172,10 @@ impl DeployExecutor {
             DeployAction::DiscardRestorePoints => on_disk(&|| directory.discard_restore_points())?,
             DeployAction::DiscardFiles if let Some(node) = deploys.mesh.node() => deploys.tidy(&node).await,
             DeployAction::DiscardFiles => {}
-            DeployAction::LoadNewVersion => return Ok(self.load_for_verification(&self.verification().manifest).await),
+            DeployAction::LoadNewVersion => {
+                control.host.safety.set_deploying(true);
+                return Ok(self.load_for_verification(&self.verification().manifest).await);
+            }
             DeployAction::Host(step) => return self.perform_step(step).await,
             DeployAction::LoadOwnGraph => {
                 let loaded = deploys.switch(SiteSwitch::Load(None)).await;
@@ -214,7 +218,10 @@ impl DeployExecutor {
             HostStep::ProbeReach => return yields(self.probe(&self.verification()).await),
             HostStep::CheckProgram => return yields(ChangeEvent::ProgramChecked(self.host.check_program().await)),
             HostStep::AwaitDecision => unreachable!("a deploy rolls back each failure immediately"),
-            HostStep::StopRepairs => self.stop_repairs(&self.verification()).await,
+            HostStep::StopRepairs => {
+                control.host.safety.set_deploying(false);
+                self.stop_repairs(&self.verification()).await;
+            }
             HostStep::Restore => control.deploys.restore(&control.pauses.in_force()).await?,
             HostStep::LoadPreviousVersion => self.load_earlier().await?,
         }

@@ -44,6 +44,12 @@ impl CrashTracker {
         self.has_new_crash = self.has_new_crash && self.is_down;
     }
 
+    /// Records that the change stops the service, and so cannot make it crash. systemd reports the last crash again when
+    /// it queues the stop.
+    pub(super) const fn record_stop(&mut self) {
+        self.changed_at = None;
+    }
+
     pub(super) fn record_result(&mut self, result: &str) {
         self.has_failed = result != "success";
     }

@@ -181,6 +181,11 @@ impl ServiceManager {
         self.registry.record_start(subscriber);
     }
 
+    /// Records that a subscriber is about to stop its unit and keep it stopped, so that its crashes are not reported.
+    pub fn record_stop(&self, subscriber: SubscriberId) {
+        self.registry.record_stop(subscriber);
+    }
+
     /// Suppresses events for a subscriber while it changes the unit itself, until the returned value is dropped. What
     /// the subscriber reads last before the drop counts as seen.
     pub fn mute(&self, subscriber: SubscriberId) -> EventMute {

@@ -321,6 +321,13 @@ impl UnitSubscriptions {
         }
     }
 
+    /// See [`CrashTracker::record_stop`].
+    pub(super) fn record_stop(&self, subscriber: SubscriberId) {
+        if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
+            subscription.crashes.record_stop();
+        }
+    }
+
     /// See [`CrashTracker::take_crash`].
     pub(super) fn take_crashes(&self, changed_since: Instant) -> Vec<ServiceCrash> {
         self.lock().subscriptions.values_mut().filter_map(|it| it.crashes.take_crash(&it.name, changed_since)).collect()

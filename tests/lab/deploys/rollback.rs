@@ -248,6 +248,22 @@ fn a_service_that_exits_cleanly_right_after_its_restart_is_rolled_back() {
 }
 
 #[test]
+fn a_deploy_waits_out_a_long_restart_delay_only_for_a_service_that_it_left_alone() {
+    needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
+    let host = host_with_restarted_app();
+    host.write("/etc/systemd/system/app.service.d/slow.conf", "[Service]\nRestartSec=31\n");
+    deploy_app(&host, "true", "1s").shows(5, &["app.service exited right after its start", "needs a timer"]);
+    deploy_app(&host, "exec sleep infinity", "1s").expect_code(0);
+    deploy_app(&host, "sleep 3; exit 1", "10s").shows(5, &["app.service has crashed, and systemd waits 31 s"]);
+
+    deploy_app(&host, "exec sleep 1d", "1s").expect_code(0);
+    let crash = "{name: crash, cmd: touch /srv/crashed; systemctl kill -s KILL app, creates: /srv/crashed}";
+    host.sh(&format!("echo '  exec: [{crash}]' >>/srv/site/graph.yaml"));
+    host.deploy_site("--soak 5s").expect_code(0);
+    assert_eq!(host.sh("systemctl show -P NRestarts app"), "1\n");
+}
+
+#[test]
 fn a_fix_for_a_crashing_service_passes_only_if_it_works() {
     needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
     let host = host_with_restarted_app();

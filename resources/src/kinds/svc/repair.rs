@@ -16,7 +16,7 @@ use super::lost_process::LostProcess;
 use super::nginx::NginxWorkers;
 use super::not_running::StoppedRefresh;
 use super::refresh_command::RefreshCommand;
-use super::restart_loops::{RESTARTED_RUN_MIN, RunEnd};
+use super::restart_loops::{EARLY_EXIT_REMEDY, RESTARTED_RUN_MIN, RunEnd};
 use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
 use crate::kinds::svc::init_script::{InitScript, has_dead_daemon};
@@ -309,7 +309,7 @@ impl Svc {
     }
 
     async fn confirm_running_for(&self, time: Duration, action: &str, context: &ApplyContext) -> Result<(), Fault> {
-        let is_judged = self.is_result_awaited() || self.host.safety.is_deploying();
+        let is_judged = self.is_result_awaited() || self.host.safety.deploy_start().is_some();
         if !is_judged || !self.unit.ends_with(".service") {
             return Ok(());
         }
@@ -333,7 +333,11 @@ impl Svc {
         }
         self.history.set_unstable(true);
         let time = if time == SECOND_LOOK_DELAY { "a second".to_owned() } else { format!("{} s", time.as_secs()) };
-        Err(self.explain(format!("{} exited within {time} after its {action}", self.unit), &before).await)
+        let fault = self.explain(format!("{} exited within {time} after its {action}", self.unit), &before).await;
+        Err(match self.last_run_end(&self.manager().read_unit(&self.unit).await?).await? {
+            Some(RunEnd::CleanExit) => Fault::new(format!("{fault}. {EARLY_EXIT_REMEDY}")),
+            Some(RunEnd::Crash) | None => fault,
+        })
     }
 
     /// Follows a service that was crashing before `action` for longer than usual. Only a single run has to, because an

@@ -14,8 +14,11 @@ use super::decide::UnitDrift;
 /// How long a service must run after a crash, if somebody waits for the result, and how often it is read meanwhile.
 pub(super) const RESTARTED_RUN_MIN: Duration = Duration::from_secs(5);
 const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
-/// The longest `RestartSec=` that a single run waits for.
+/// The longest `RestartSec=` that a single run or a deploy waits for.
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
+/// The advice for a service that exits cleanly right after its start, and that systemd restarts.
+pub(super) const EARLY_EXIT_REMEDY: &str =
+    "A daemon that forks into the background needs Type=forking, and a short job needs a timer instead of Restart=";
 
 /// How the last run of a service ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,21 +39,27 @@ impl Svc {
         if context.refresh_pending {
             return Ok(CheckResult::Converged);
         }
-        match self.last_run_end(unit).await? {
+        let end = match self.last_run_end(unit).await? {
             Some(RunEnd::CleanExit) if !self.history.is_unstable() => return Ok(CheckResult::Converged),
-            Some(RunEnd::Crash) if self.host.single_run && context.purpose == Purpose::Converge => {
-                let delay = self.time_property("RestartUSec").await?;
-                if delay > RESTART_DELAY_MAX {
-                    return Err(Fault::new(format!(
-                        "{0} has crashed, and systemd waits {1} s before it restarts it; see `journalctl -u {0}`",
-                        self.unit,
-                        delay.as_secs()
-                    )));
-                }
-            }
-            _ => {}
+            Some(end) if context.purpose == Purpose::Converge && self.is_wait_limited() => end,
+            _ => return Ok(CheckResult::not_ready(awaited)),
+        };
+        let delay = self.time_property("RestartUSec").await?;
+        if delay <= RESTART_DELAY_MAX {
+            return Ok(CheckResult::not_ready(awaited));
         }
-        Ok(CheckResult::not_ready(awaited))
+        let name = &self.unit;
+        let wait = format!("systemd waits {} s before it restarts it; see `journalctl -u {name}`", delay.as_secs());
+        Err(Fault::new(match end {
+            RunEnd::Crash => format!("{name} has crashed, and {wait}"),
+            RunEnd::CleanExit => format!("{name} exited right after its start, and {wait}. {EARLY_EXIT_REMEDY}"),
+        }))
+    }
+
+    /// Whether a long wait for systemd is a failure. A deploy is not to blame for a service that it left alone.
+    fn is_wait_limited(&self) -> bool {
+        let deploy_start = self.host.safety.deploy_start();
+        self.host.single_run || deploy_start.is_some_and(|start| self.history.has_changed_since(start))
     }
 
     /// Fails if the service keeps failing, although systemd restarts it each time.

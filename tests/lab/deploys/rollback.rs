@@ -242,7 +242,8 @@ fn a_service_that_exits_cleanly_right_after_its_restart_is_rolled_back() {
     for delay in ["3s", "1h"] {
         host.write("/etc/systemd/system/app.service.d/slow.conf", &format!("[Service]\nRestartSec={delay}\n"));
         host.sh("systemctl daemon-reload");
-        deploy_app(&host, &format!("echo {delay}"), "2s").shows(5, &["rolled back to version 1", "svc[app]"]);
+        deploy_app(&host, &format!("echo {delay}"), "2s")
+            .shows(5, &["rolled back to version 1", "svc[app]", "needs Type=forking"]);
         host.wait_for("systemctl show -P SubState app", "running");
     }
 }
@@ -252,12 +253,15 @@ fn a_deploy_waits_out_a_long_restart_delay_only_for_a_service_that_it_left_alone
     needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
     let host = host_with_restarted_app();
     host.write("/etc/systemd/system/app.service.d/slow.conf", "[Service]\nRestartSec=31\n");
-    deploy_app(&host, "true", "1s").shows(5, &["app.service exited right after its start", "needs a timer"]);
+    host.write("/srv/app.sh", "true");
+    one_host_site::deploy(&host, "  svc: [{name: app, state: running}]\n")
+        .shows(5, &["app.service exited right after its start", "needs a timer"]);
     deploy_app(&host, "exec sleep infinity", "1s").expect_code(0);
     deploy_app(&host, "sleep 3; exit 1", "10s").shows(5, &["app.service has crashed, and systemd waits 31 s"]);
 
     deploy_app(&host, "exec sleep 1d", "1s").expect_code(0);
-    let crash = "{name: crash, cmd: touch /srv/crashed; systemctl kill -s KILL app, creates: /srv/crashed}";
+    let crash =
+        "{name: crash, cmd: mkdir /srv/crashed; systemctl kill -s KILL app, shell: /bin/sh, creates: /srv/crashed}";
     host.sh(&format!("echo '  exec: [{crash}]' >>/srv/site/graph.yaml"));
     host.deploy_site("--soak 5s").expect_code(0);
     assert_eq!(host.sh("systemctl show -P NRestarts app"), "1\n");

@@ -21,7 +21,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use crate::machine::Machine;
 
@@ -54,7 +53,7 @@ pub struct Safeguards {
     is_restart_due: AtomicBool,
     repeats_no_commands: AtomicBool,
     is_verifying: AtomicBool,
-    deploy_start: Mutex<Option<Instant>>,
+    is_deploying: AtomicBool,
 }
 
 impl Safeguards {
@@ -79,7 +78,7 @@ impl Safeguards {
             is_restart_due: AtomicBool::default(),
             repeats_no_commands: AtomicBool::default(),
             is_verifying: AtomicBool::default(),
-            deploy_start: Mutex::default(),
+            is_deploying: AtomicBool::default(),
         }
     }
 
@@ -133,12 +132,12 @@ impl Safeguards {
 
     /// Sets whether this host is verifying a deploy. A service then has to survive its start.
     pub fn set_deploying(&self, is_on: bool) {
-        *self.deploy_start.lock() = is_on.then(Instant::now);
+        self.is_deploying.store(is_on, Ordering::Relaxed);
     }
 
-    /// When this host began to apply the deploy that it is verifying.
-    pub fn deploy_start(&self) -> Option<Instant> {
-        *self.deploy_start.lock()
+    /// See [`Safeguards::set_deploying`].
+    pub fn is_deploying(&self) -> bool {
+        self.is_deploying.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_restart_due(&self) -> bool {

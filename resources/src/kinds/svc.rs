@@ -83,8 +83,8 @@ services wait and the host's health is WARNING.
 
 A service in a systemd restart loop counts as failed after three failures within a minute. Under `mgmt apply`, one crash
 is enough, if it comes within five seconds after systemd restarted the service, or after mgmt started or refreshed a
-service that had crashed. `mgmt apply` waits for systemd to restart a crashed service only if `RestartSec=` is at most 30
-seconds, and otherwise reports a failure. So does a deploy, for a service that it changed.
+service that had crashed. mgmt waits for systemd to restart a crashed service only if `RestartSec=` is at most 30
+seconds. Otherwise, the resource fails until the service runs again.
 
 A service that exited cleanly counts as running while it waits for its restart. However, an exit within a second after
 mgmt started or refreshed it is a failure, because mgmt cannot tell a short job from a daemon that did not start. Run

@@ -249,22 +249,28 @@ fn a_service_that_exits_cleanly_right_after_its_restart_is_rolled_back() {
 }
 
 #[test]
-fn a_deploy_waits_out_a_long_restart_delay_only_for_a_service_that_it_left_alone() {
+fn a_deploy_does_not_wait_out_a_long_restart_delay() {
     needs!(LIGHT, SYSTEMD_NEEDS, DEPLOY_NEEDS);
     let host = host_with_restarted_app();
-    host.write("/etc/systemd/system/app.service.d/slow.conf", "[Service]\nRestartSec=31\n");
+    let drop_in = "/etc/systemd/system/app.service.d/slow.conf";
+    host.write(drop_in, "[Service]\nRestartSec=1h\n");
     host.write("/srv/app.sh", "true");
     one_host_site::deploy(&host, "  svc: [{name: app, state: running}]\n")
         .shows(5, &["app.service exited right after its start", "needs a timer"]);
     deploy_app(&host, "exec sleep infinity", "1s").expect_code(0);
-    deploy_app(&host, "sleep 3; exit 1", "10s").shows(5, &["app.service has crashed, and systemd waits 31 s"]);
+    let crash = ["app.service has crashed, and systemd waits 3600 s", "rolled back to version 2"];
+    deploy_app(&host, "sleep 3; exit 1", "10s").shows(5, &crash);
 
-    deploy_app(&host, "exec sleep 1d", "1s").expect_code(0);
-    let crash =
-        "{name: crash, cmd: mkdir /srv/crashed; systemctl kill -s KILL app, shell: /bin/sh, creates: /srv/crashed}";
-    host.sh(&format!("echo '  exec: [{crash}]' >>/srv/site/graph.yaml"));
-    host.deploy_site("--soak 5s").expect_code(0);
-    assert_eq!(host.sh("systemctl show -P NRestarts app"), "1\n");
+    // The same for a service that is only notified.
+    host.sh("sed -i 's/, state: running//; s/exit 1/exit 2/' /srv/site/graph.yaml");
+    host.deploy_site("--soak 10s").shows(5, &crash);
+
+    // If a reload caused the crash, the rollback cannot reload the service.
+    host.write(drop_in, "[Service]\nRestartSec=1h\nExecReload=kill -HUP $MAINPID\n");
+    host.sh("systemctl daemon-reload");
+    deploy_app(&host, "trap \". /srv/app.sh\" HUP; while :; do sleep 0.2; done", "1s").expect_code(0);
+    deploy_app(&host, "sleep 3; exit 1", "10s").shows(5, &["would be reloaded", "rolled back to version 5"]);
+    assert_eq!(host.sh("systemctl show -P SubState app"), "running\n");
 }
 
 #[test]
@@ -295,7 +301,7 @@ fn a_deploy_reports_a_crashed_service_that_it_leaves_alone() {
     let healthy = deploy_app(&host, "exec sleep infinity", "1s").expect_code(0);
     assert!(!healthy.out.contains("not verified"), "{healthy:?}");
     host.sh("systemctl kill -s KILL app; echo '  noop: [{name: new}]' >>/srv/site/graph.yaml");
-    host.wait_for("mgmt status", "systemd to restart it");
+    host.wait_for("mgmt status", "app.service has crashed");
     host.deploy_site("").shows(0, &["(already failing before the deploy): svc[app]"]);
     let fixed = deploy_app(&host, "exec sleep 1d", "1s").expect_code(0);
     assert!(!fixed.out.contains("not verified"), "{fixed:?}");

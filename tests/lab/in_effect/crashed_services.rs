@@ -101,6 +101,18 @@ fn an_unrelated_change_neither_waits_for_a_crashed_service_nor_hides_it() {
 }
 
 #[test]
+fn a_crash_during_verification_fails_it_without_waiting_for_the_restart() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let app = CrashedApp::boot("1h", "state: running");
+    app.expect_working_fix();
+    let crash = "{name: crash, cmd: systemctl kill -s KILL app, ifcmd: systemctl is-active app}";
+    let graph = format!("resources: {{{}, exec: [{crash}]}}", resources(WORKING, "two", "state: running"));
+    app.host.write("/srv/site/graph.yaml", &graph);
+    let applied = app.host.run_any(&["sh", "-c", "mgmt apply --agent /srv/site --yes --rollback 2>&1"]);
+    applied.shows(1, &["app.service has crashed", "Rolled back to version 2"]);
+}
+
+#[test]
 fn a_single_run_judges_a_service_between_runs_by_how_the_last_one_ended() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();

@@ -30,8 +30,6 @@ struct Inner {
     seen_files: Option<UnitFileStamps>,
     /// Whether the resource is changing the unit. It reads the unit and its files afterwards.
     is_changing: bool,
-    /// When the resource entered the graph, or last began to change the unit.
-    changed_at: Option<Instant>,
     /// Whether a service has ended soon after its start, so that a later start by systemd proves nothing.
     unstable: bool,
     crashes: RecentCrashes,
@@ -135,7 +133,6 @@ impl UnitHistory {
             let mut inner = self.lock();
             inner.subscriber = Some(subscriber);
             inner.seen_files = None;
-            inner.changed_at.get_or_insert_with(Instant::now);
             (inner.armed.replace(armed), std::mem::take(&mut inner.watched_paths))
         };
         drop(old);
@@ -192,14 +189,7 @@ impl UnitHistory {
 
     /// Ignores events of the unit's files while the resource changes the unit.
     pub(super) fn begin_change(&self) {
-        let mut inner = self.lock();
-        inner.is_changing = true;
-        inner.changed_at = Some(Instant::now());
-    }
-
-    /// Whether the resource was added or edited, or changed the unit, at `start` or later.
-    pub(super) fn has_changed_since(&self, start: Instant) -> bool {
-        self.lock().changed_at >= Some(start)
+        self.lock().is_changing = true;
     }
 
     /// Returns whether files have changed since the unit was last read.

@@ -309,7 +309,7 @@ impl Svc {
     }
 
     async fn confirm_running_for(&self, time: Duration, action: &str, context: &ApplyContext) -> Result<(), Fault> {
-        let is_judged = self.is_result_awaited() || self.host.safety.deploy_start().is_some();
+        let is_judged = self.is_result_awaited() || self.host.safety.is_deploying();
         if !is_judged || !self.unit.ends_with(".service") {
             return Ok(());
         }

@@ -14,8 +14,6 @@ use super::decide::UnitDrift;
 /// How long a service must run after a crash, if somebody waits for the result, and how often it is read meanwhile.
 pub(super) const RESTARTED_RUN_MIN: Duration = Duration::from_secs(5);
 const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
-/// The longest `RestartSec=` that a single run or a deploy waits for.
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
 /// The advice for a service that exits cleanly right after its start, and that systemd restarts.
 pub(super) const EARLY_EXIT_REMEDY: &str =
     "A daemon that forks into the background needs Type=forking, and a short job needs a timer instead of Restart=";
@@ -41,25 +39,16 @@ impl Svc {
         }
         let end = match self.last_run_end(unit).await? {
             Some(RunEnd::CleanExit) if !self.history.is_unstable() => return Ok(CheckResult::Converged),
-            Some(end) if context.purpose == Purpose::Converge && self.is_wait_limited() => end,
+            Some(end) if context.purpose == Purpose::Converge => end,
             _ => return Ok(CheckResult::not_ready(awaited)),
         };
-        let delay = self.time_property("RestartUSec").await?;
-        if delay <= RESTART_DELAY_MAX {
+        let Some(wait) = self.manager().describe_long_restart_delay(&self.unit).await? else {
             return Ok(CheckResult::not_ready(awaited));
-        }
-        let name = &self.unit;
-        let wait = format!("systemd waits {} s before it restarts it; see `journalctl -u {name}`", delay.as_secs());
+        };
         Err(Fault::new(match end {
-            RunEnd::Crash => format!("{name} has crashed, and {wait}"),
-            RunEnd::CleanExit => format!("{name} exited right after its start, and {wait}. {EARLY_EXIT_REMEDY}"),
+            RunEnd::Crash => format!("{} has crashed, and {wait}", self.unit),
+            RunEnd::CleanExit => format!("{} exited right after its start, and {wait}. {EARLY_EXIT_REMEDY}", self.unit),
         }))
-    }
-
-    /// Whether a long wait for systemd is a failure. A deploy is not to blame for a service that it left alone.
-    fn is_wait_limited(&self) -> bool {
-        let deploy_start = self.host.safety.deploy_start();
-        self.host.single_run || deploy_start.is_some_and(|start| self.history.has_changed_since(start))
     }
 
     /// Fails if the service keeps failing, although systemd restarts it each time.
@@ -103,7 +92,7 @@ impl Svc {
 
     /// Reads the service until its present run has ended, or has lasted long enough.
     pub(super) async fn follow_young_run(&self) -> Result<SystemdUnit, Fault> {
-        let start = UNIX_EPOCH + self.time_property("ExecMainStartTimestamp").await?;
+        let start = UNIX_EPOCH + self.manager().time_property(&self.unit, "ExecMainStartTimestamp").await?;
         let age = Clock::wall().duration_since(start).unwrap_or(Duration::ZERO);
         let deadline = Instant::now() + RESTARTED_RUN_MIN.saturating_sub(age);
         loop {
@@ -130,11 +119,5 @@ impl Svc {
 
     async fn was_restarted(&self) -> Result<bool, Fault> {
         Ok(self.restart_count().await?.is_some_and(|count| count != "0"))
-    }
-
-    /// A property in microseconds. It is zero for a unit that does not have it.
-    async fn time_property(&self, name: &str) -> Result<Duration, Fault> {
-        let micros = self.manager().type_property(&self.unit, name).await?;
-        Ok(Duration::from_micros(micros.and_then(|micros| micros.parse().ok()).unwrap_or(0)))
     }
 }

@@ -73,7 +73,7 @@ impl ChangedHost {
 
     /// Adds to a sample the crashes of the services that mgmt changed at `changed_since` or later. systemd restarts them
     /// by itself, so the engine reports no repair, and may not have noticed yet that they are down.
-    pub(in crate::run) fn add_crashes(
+    pub(in crate::run) async fn add_crashes(
         &self,
         sample: &mut VerificationSample,
         changed_since: Instant,
@@ -88,6 +88,13 @@ impl ChangedHost {
                 let Some(service) = resource.map(|it| it.id.0.to_string()).filter(|it| !ignores(it)) else { continue };
                 if let Some(health) = sample.health.as_mut().filter(|_| crash.is_down) {
                     health.unsettled = Some(format!("{service} crashed, and systemd has not restarted it yet"));
+                    // A resource without `state: running` does not report this itself. The next sample asks again if
+                    // systemd does not answer.
+                    if health.failed.iter().all(|(failed, _)| *failed != service)
+                        && let Ok(Some(wait)) = manager.describe_long_restart_delay(&crash.unit).await
+                    {
+                        health.failed.push((service.clone(), format!("{} has crashed, and {wait}", crash.unit)));
+                    }
                 }
                 if crash.is_new {
                     sample.stopped.push((service, RecordedDrift::ServiceFailed));

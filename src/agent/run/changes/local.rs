@@ -396,7 +396,7 @@ impl LocalChange {
             login: open.login_verdict(&BootMoment::now()),
         };
         if let Some(opened_at) = control.records.change_log.opened_at() {
-            self.host.add_crashes(&mut sample, opened_at, |service| open.ignores(service));
+            self.host.add_crashes(&mut sample, opened_at, |service| open.ignores(service)).await;
         }
         sample
     }

@@ -446,7 +446,7 @@ impl DeployExecutor {
         }
         // Before the soak, a service may crash because something that it needs has not been applied yet.
         if deploys.state().stage() == Some(ChangeStage::Soaking) {
-            self.host.add_crashes(&mut sample, self.loaded_at, |service| verification.baseline.ignores(service));
+            self.host.add_crashes(&mut sample, self.loaded_at, |service| verification.baseline.ignores(service)).await;
         }
         self.sample_cost = start.elapsed();
         (sample, offer)

@@ -223,7 +223,9 @@ async fn revive_unit(unit: &EarlierUnit, verb: &str) -> Result<(), Fault> {
         command_unit(unit, "reset-failed").await?;
     }
     if unit.was_running {
-        command_unit(unit, verb).await?;
+        // A start or reload would wait for `RestartSec=`.
+        let awaits_restart = unit_property(unit, "SubState").await?.starts_with("auto-restart");
+        command_unit(unit, if awaits_restart { "restart" } else { verb }).await?;
     }
     match unit_property(unit, "UnitFileState").await? {
         // The version has brought the unit file, which has gone again.

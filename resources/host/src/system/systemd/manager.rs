@@ -353,6 +353,25 @@ impl ServiceManager {
         })
     }
 
+    /// Like [`Self::type_property`], for a time in microseconds. It is zero for a unit that does not have it.
+    ///
+    /// # Errors
+    /// systemd cannot be reached.
+    pub async fn time_property(&self, unit: &str, property: &str) -> Result<Duration, Fault> {
+        let micros = self.type_property(unit, property).await?;
+        Ok(Duration::from_micros(micros.and_then(|micros| micros.parse().ok()).unwrap_or(0)))
+    }
+
+    /// Part of an error message if a service's `RestartSec=` is too long to wait for, and `None` otherwise.
+    ///
+    /// # Errors
+    /// systemd cannot be reached.
+    pub async fn describe_long_restart_delay(&self, unit: &str) -> Result<Option<String>, Fault> {
+        let delay = self.time_property(unit, "RestartUSec").await?;
+        Ok((delay > RESTART_DELAY_MAX)
+            .then(|| format!("systemd waits {} s before it restarts it; see `journalctl -u {unit}`", delay.as_secs())))
+    }
+
     /// The paths or patterns in `EnvironmentFile=` of a service. Other units have none.
     ///
     /// # Errors
@@ -582,6 +601,8 @@ fn type_interface(suffix: &str) -> Option<&'static str> {
 /// How long to wait for the end of a job before asking whether it still exists. Signals that are lost because the bus
 /// or systemd restarts are noticed anyway; this covers unforeseen cases.
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// The longest `RestartSec=` that mgmt waits for.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
 /// How long the signal of a job may be late after systemd has removed the job.
 const LATE_SIGNAL_MAX: Duration = Duration::from_millis(200);
 /// How long to wait for the end of a cancelled job.

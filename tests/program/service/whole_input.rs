@@ -50,12 +50,15 @@ fn an_open_file_of_the_graph_waits_for_its_writer_who_is_named() {
     let (host, _agent) = host_with_data();
     for name in INPUTS.map(|name| format!("graph.d/{name}")) {
         let text = host.read(&name);
-        let mut writer = File::create(host.path(&name)).unwrap();
+        // If the test opened the file itself, the child of another test could inherit it for a moment, and be named.
+        let shell = ["sh", "-c", r#"exec cat >"$0""#];
+        let mut writer = host.command_of(&shell, [&name]).stdin(std::process::Stdio::piped()).spawn().unwrap();
         host.wait_for_output("status", &name);
-        assert_has(&host.ends(1, "status --check").out, &[&std::process::id().to_string(), "when the file is closed"]);
+        let process = format!("(process {})", writer.id());
+        assert_has(&host.ends(1, "status --check").out, &[&process, "when the file is closed"]);
         assert_nothing_is_lost(&host);
-        writer.write_all(text.as_bytes()).unwrap();
-        drop(writer);
+        writer.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+        assert!(writer.wait().unwrap().success());
         host.wait_for_output("status --check", "MGMT OK");
         assert_nothing_is_lost(&host);
     }

@@ -36,8 +36,6 @@ macro_rules! reasons {
 reasons! {
     /// The declaration has an unknown key that is not safe to ignore.
     UnknownKey = "unknown-key",
-    /// Only an upgrade of mgmt would cause the change, so it needs confirmation.
-    UpgradeHold = "upgrade-hold",
     /// The declaration uses a value that another host has not published yet.
     Value = "value",
     /// This host cannot decrypt a secret that the declaration uses.
@@ -122,7 +120,7 @@ impl Reason {
             }
             // When the missing input arrives, the agent builds a new graph, which ends the wait.
             Self::Value | Self::Secret | Self::HostFile => Rule { is_idle: true, ..BLOCKING },
-            Self::UpgradeHold | Self::Removals => Rule { state: VertexState::Held, ..NON_BLOCKING },
+            Self::Removals => Rule { state: VertexState::Held, ..NON_BLOCKING },
             Self::Window | Self::Period => Rule { state: VertexState::Clean, ..NON_BLOCKING },
             Self::ReportedOnlyError => Rule { state: VertexState::Failed, ..NON_BLOCKING },
             Self::ReportedOnlyWarning | Self::FailedJob => Rule { state: VertexState::WouldChange, ..NON_BLOCKING },

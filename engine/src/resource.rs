@@ -327,25 +327,6 @@ pub trait Drift: Display + Debug + Send + 'static {
     fn removals(&self) -> Option<&Removals> {
         self.inner()?.removals()
     }
-
-    /// The first release that repairs this drift, if earlier releases ignored or refused all of its differences. After
-    /// an upgrade from such a release, the repair is held for confirmation. `None` if the drift also has a difference
-    /// that earlier releases repaired.
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.inner()?.fixed_in()
-    }
-}
-
-/// A release that changed how kinds detect drift. The number is the revision of those rules, and is stored on hosts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FixedIn {
-    V0_2 = 1,
-    V0_3 = 2,
-    V0_4 = 3,
-}
-
-impl FixedIn {
-    pub const LATEST: Self = Self::V0_4;
 }
 
 /// Sorted hashes of the parts that a repair changes. An empty list stands for the whole resource.

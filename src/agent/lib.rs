@@ -20,4 +20,3 @@ pub mod run_result;
 pub mod service;
 pub mod service_view;
 pub mod settings;
-pub mod upgrade;

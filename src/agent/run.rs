@@ -68,8 +68,6 @@ use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
 use crate::handover::sent::{SentApply, keep_interrupted_apply};
 use crate::handover::store::ApplyRoute;
 use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
-use crate::upgrade::UpgradeHold;
-use crate::upgrade::fixed_rules::{DeployedVersions, FixedRuleHold};
 use changes::sent::SentChange;
 use control_handler::AgentControlHandler;
 use engine_start::{operation_failure, start_engine};
@@ -169,6 +167,11 @@ pub fn run_and_verify(
     program_start: Instant,
 ) -> Result<RunOutcome, Failure> {
     state_files::refuse_newer(&settings.host_directory)?;
+    if !host.noop
+        && let Err(failure) = records::migration::remove_upgrade_hold(&settings.host_directory, host)
+    {
+        tracing::warn!("cannot migrate the state directory: {failure}");
+    }
     let runtime = runtime()?;
     let _exception = (!host.noop && rights::is_root()).then(|| runtime.block_on(RestartException::hold()));
     let pruner = Pruner::open(LedgerFile::in_directory(&settings.host_directory), host, settings.timer_divisor);
@@ -181,18 +184,12 @@ pub fn run_and_verify(
         None => runtime.block_on(LocalApplies::open(&mut settings, host))?,
     };
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
-    let (mut site, upgrade) = (settings.source.open(), UpgradeHold::open(&settings.host_directory));
+    let mut site = settings.source.open();
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
     let graph = (!host.is_service).then(|| {
         let exports = &exchange_state.status().exports;
-        let first_load = first_load::FirstLoad {
-            settings: &settings,
-            upgrade: &upgrade,
-            exports,
-            pruner: &pruner,
-            host,
-            runtime: &runtime,
-        };
+        let first_load =
+            first_load::FirstLoad { settings: &settings, exports, pruner: &pruner, host, runtime: &runtime };
         first_load.load_when_complete(&mut site)
     });
     let graph = graph.transpose()?;
@@ -202,7 +199,6 @@ pub fn run_and_verify(
             apply.compare_declarations(&graph.graph);
         }
     }
-    let fixed_rules = FixedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(
             settings,
@@ -213,8 +209,6 @@ pub fn run_and_verify(
             (deploys, applies),
             pruner,
         )?;
-        agent.upgrade = upgrade;
-        agent.fixed_rules = fixed_rules;
         agent.start_operator_inputs().await;
         agent.follow_source_code();
         let sent = sent_apply.and_then(|apply| SentChange::open(apply, &agent.control));
@@ -224,7 +218,6 @@ pub fn run_and_verify(
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
                 agent.use_machine_settings();
-                agent.warn_of_upgrade(&graph);
                 agent.add_removals(&mut graph);
                 agent.apply_graph(graph);
                 agent.follow_site(true);
@@ -262,8 +255,6 @@ struct Agent {
     refresh_file: PendingRefreshFile,
     /// The files of the current graph.
     site: GraphSite,
-    upgrade: UpgradeHold,
-    fixed_rules: FixedRuleHold,
     site_watch: SiteWatch,
     source_code: Option<CodeFollower>,
     /// False in a service whose graph has been empty or invalid since its start.
@@ -356,8 +347,6 @@ impl Agent {
             signals,
             refresh_file,
             site,
-            upgrade: UpgradeHold::default(),
-            fixed_rules: FixedRuleHold::default(),
             site_watch,
             source_code: None,
             mesh: None,
@@ -381,8 +370,7 @@ impl Agent {
         let source = self.control.applies.source_of(|| self.site.paths());
         let places = loaded.places.into_iter().map(|place| at_source(place, source.as_ref()));
         let places = places.chain(std::iter::repeat_with(|| REMOVAL_PLACE.to_owned()));
-        let mut index = HostIndex::new(&graph, loaded.relations.into_iter().zip(places), &exchange);
-        index.rules = loaded.rules;
+        let index = HostIndex::new(&graph, loaded.relations.into_iter().zip(places), &exchange);
         self.control.drainer.follow_graph(&graph, &index, &exchange.health_entries, cause == GraphCause::FileRead);
         let part = loaded.part.as_ref().map(|part| part.cut_from(&graph));
         self.part = loaded.part.map(|part| part.summary);
@@ -392,9 +380,6 @@ impl Agent {
         self.control.set_graph_warnings(&problems, source.as_ref());
         self.share(exchange, cause);
         let pending_refreshes = self.announce_graph(cause, declares_name.then(|| graph.name()), &graph, part.as_ref());
-        let inheritance = self.fixed_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
-        // The resources of both graphs are held during the switch.
-        self.host.safety.inherited.add(inheritance.clone());
         self._whole_graph = part.map(|part| std::mem::replace(&mut graph, part));
         let changes_host = cause == GraphCause::FileRead && !graph.vertices().is_empty() && !self.host.noop;
         if changes_host && self.control.applies.store.route != ApplyRoute::Ssh {
@@ -404,9 +389,6 @@ impl Agent {
             GraphCause::InputsChanged => self.engine.update(graph),
             GraphCause::FileRead => self.engine.replace(graph, &pending_refreshes),
         });
-        if self.host.safety.inherited.hold_only(inheritance.held) {
-            self.control.pauses.recheck_held();
-        }
         self.exchange.log_withdrawn();
         self.exchange.state.set_applied(exports_version);
         self.note_new_graph(cause, &difference);
@@ -474,14 +456,6 @@ impl Agent {
         }
         records.new_graph.open(graph, expected);
         records.new_graph.opened.notify_one();
-    }
-
-    /// `None` unless the graph is that of a deployed version.
-    fn deployed_versions(&self) -> Option<DeployedVersions> {
-        let deploys = &self.control.deploys;
-        let state = deploys.state();
-        let active = state.active().filter(|_| deploys.applies_versions)?.number;
-        Some(DeployedVersions { active, last_verified: state.runs.map_or(0, |runs| runs.number) })
     }
 
     fn note_graph_start(&mut self, cause: GraphCause) {

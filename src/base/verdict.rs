@@ -52,7 +52,6 @@ pub const fn grade_of(reason: Reason, consumer: Consumer) -> Grade {
     use Grade::{Critical, Note, Ok, Suspends, Unmet, Unverified, Waits, Warning};
     let (run, check, trial) = match reason {
         Reason::UnknownKey
-        | Reason::UpgradeHold
         | Reason::ReportedOnlyError
         | Reason::Unreadable
         | Reason::Removals

@@ -50,9 +50,7 @@ pub use crate::exports::{CollectedResource, ExportedResource, GraphExchange, Ski
 pub use crate::known_exports::{GoneExporters, KnownExports};
 
 pub use claims::real_paths_of;
-pub use expand::{
-    EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue, SiteProbe, UsedValue, UsedValues,
-};
+pub use expand::{Expansion, GraphSite, HostInputs, ShownValue, SiteProbe, UsedValue, UsedValues};
 pub use kinds::folder::{check_kind_name, shipped_kinds, site_kinds};
 pub use kinds::manifest::read_manifest;
 pub use model::PruneSwitch;
@@ -123,38 +121,6 @@ pub fn parse_and_assemble(
 
 /// Expands and assembles a site.
 pub fn assemble(
-    site: &mut GraphSite,
-    options: &AssembleOptions,
-    known_exports: &KnownExports,
-    kinds: &[&'static KindInfo],
-    host: &Arc<HostServices>,
-) -> AssembledGraph {
-    let current = assemble_with_fallbacks(site, options, known_exports, kinds, host);
-    let may_hold = matches!(site.earlier_rules, EarlierRules::Hold | EarlierRules::HoldRawBlocks)
-        && !current.exchange.skipped.is_empty();
-    let Some(earlier_exports) = known_exports.before_upgrade().filter(|_| may_hold) else { return current };
-    let mut earlier = assemble_with_fallbacks(site, options, &earlier_exports, kinds, host);
-    let changes = new_winners(&earlier.exchange, &current.exchange, &options.file);
-    if changes.is_empty() {
-        return current;
-    }
-    earlier.expansion.rule_changes.extend(changes);
-    earlier.updater.trail = None;
-    earlier
-}
-
-/// The exports that earlier releases skipped in favour of a host that is gone.
-fn new_winners(earlier: &GraphExchange, current: &GraphExchange, file: &str) -> Vec<RuleChange> {
-    let known: BTreeSet<_> = earlier.collected.iter().map(|collected| &collected.id).collect();
-    let change = |collected: &CollectedResource| RuleChange {
-        resource: collected.id.to_string(),
-        at: file.to_owned(),
-        difference: "it replaces the export of a host that is no member".to_owned(),
-    };
-    current.collected.iter().filter(|collected| !known.contains(&collected.id)).map(change).collect()
-}
-
-fn assemble_with_fallbacks(
     site: &mut GraphSite,
     options: &AssembleOptions,
     known_exports: &KnownExports,

@@ -24,7 +24,7 @@ mod words;
 pub(super) use data::{DataEntry, DataType, Datum, fingerprint};
 pub(super) use errors::{JinjaError, JinjaFailure};
 pub(super) use expression::{ExpressionCache, JinjaExpression, TextPiece};
-pub(super) use limits::{EXPANSION_TIME_MAX, LanguageRules, has_earlier_rules, is_out_of_cpu_time, run_bounded};
+pub(super) use limits::{EXPANSION_TIME_MAX, is_out_of_cpu_time, run_bounded};
 pub(super) use scope::{Binding, LazyFacts, ReadNames, ValueScope, is_host_name};
 pub(super) use template::{RenderedTemplate, TemplateSet, TemplateVersion};
 pub(super) use trace::{Marks, MissingValue, Unavailable};

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use mgmt_consensus::ClusterId;
 use mgmt_store::client::view::ViewedExport;
 use mgmt_store::{ExportView, Key, Revision, Space, ValueBytes};
-use serde::{Deserialize, Serialize};
 
 /// The known exports of all hosts. Empty on a host that has never been in a mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,17 +21,15 @@ pub struct KnownExports {
     pub unconfirmed: bool,
     /// They are from an earlier batch run, and may be old. They are applied, but nothing is purged for lack of an export.
     pub may_be_old: bool,
-    /// `None` until the mesh has told, as in the cache of an earlier release.
+    /// `None` until the mesh has told.
     pub gone: Option<Arc<GoneExporters>>,
 }
 
 /// The hosts that have exports, and are no members. In a conflict, their exports yield to those of members.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GoneExporters {
     /// With a number that is higher for those that this host saw go later.
     pub hosts: BTreeMap<String, u64>,
-    /// Those that were gone when this host first looked. An earlier release may have let them win.
-    pub inherited: BTreeSet<String>,
 }
 
 impl KnownExports {
@@ -92,22 +89,12 @@ impl KnownExports {
     pub fn update_gone(&mut self, is_member: impl Fn(&str) -> bool) {
         let exporters: BTreeSet<_> = self.exports().map(|export| export.host).collect();
         let hosts: BTreeSet<_> = exporters.into_iter().filter(|host| !is_member(host)).map(str::to_owned).collect();
-        let inherited = self.gone.as_ref().map_or_else(|| hosts.clone(), |before| &before.inherited & &hosts);
         let next = self.gone.iter().flat_map(|gone| gone.hosts.values()).max().map_or(0, |last| last.saturating_add(1));
         let numbered = |host: String| {
             let number = self.departure(&host).map_or(next, |known| known.0);
             (host, number)
         };
-        self.gone = Some(Arc::new(GoneExporters { hosts: hosts.into_iter().map(numbered).collect(), inherited }));
-    }
-
-    /// The same exports, where hosts that were gone before an upgrade rank as members. `None` if there are none.
-    pub(crate) fn before_upgrade(&self) -> Option<Self> {
-        let gone = self.gone.as_ref().filter(|gone| !gone.inherited.is_empty())?;
-        let mut hosts = gone.hosts.clone();
-        hosts.retain(|host, _| !gone.inherited.contains(host));
-        let gone = GoneExporters { hosts, inherited: BTreeSet::new() };
-        Some(Self { gone: Some(Arc::new(gone)), ..self.clone() })
+        self.gone = Some(Arc::new(GoneExporters { hosts: hosts.into_iter().map(numbered).collect() }));
     }
 
     /// The exports from meshes before this one.

@@ -135,7 +135,7 @@ fn check_edits_of_one_file(host: &SystemdHost) {
     assert_eq!((writes, host.read("/srv/shared").unwrap().lines().count()), (24, 24), "{output}");
 }
 
-/// A declaration that an earlier release has run counts as called, and `noop` calls nothing.
+/// Each declaration gets one call, and `noop` calls nothing.
 fn check_first_calls(host: &SystemdHost) {
     let apply = |values: &[&str]| {
         let call = |value| format!("module: probe, args: {{act: log, path: /srv/calls, value: {value}}}");
@@ -143,9 +143,6 @@ fn check_first_calls(host: &SystemdHost) {
         host.sh("xargs </srv/calls")
     };
     assert_eq!(apply(&["a"]), "a\n");
-    host.sh(
-        r#"find /srv/state -name 'ansible-*' -delete -o -name resources -exec sed -i 's/,"kind_rules":[0-9]*//' {} +"#,
-    );
     assert_eq!(apply(&["a"]), "a\n");
     assert_eq!(apply(&["a", "b"]), "a b\n");
     let noop = graph_of(["module: probe, args: {act: log, path: /srv/calls, value: c}, meta: {noop: true}"]);

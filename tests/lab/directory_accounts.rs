@@ -52,10 +52,6 @@ fn a_directory_user_joins_and_leaves_local_groups() {
     let join = "user: [{name: dora, groups: [adm], append: true}]";
     host.expect_apply(join, 0, &["added to groups adm"]);
     host.sh("gpasswd -a dora sudo; gpasswd -d dora adm");
-    host.pretend_upgrade_from_0_2();
-    host.expect_apply(join, 1, &["1 held"]);
-    assert_eq!(groups(), "sudo\n");
-    host.sh("mgmt resume --accept --yes");
 
     for (resources, expected) in [
         (join, "adm sudo\n"),

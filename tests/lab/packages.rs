@@ -291,9 +291,6 @@ fn check_dnf_substitutes(host: &SystemdHost) {
 
     host.sh("rpm -e vim-enhanced nano");
     reset();
-    host.pretend_upgrade_from_0_2();
-    expect("{curl}, {vim}, {nano}", 1, &["1 changed", "2 held", "would also remove curl-minimal"]);
-    host.sh("rpm -e nano");
     expect("{curl}, {curl-minimal}", 1, &["installing curl would remove curl-minimal"]);
     host.expect_apply("pkg: [{provider: dnf, name: curl, meta: {removals: 0}}]", 1, &["would remove 1 package"]);
     expect("{editor}", 1, &["specify one of the packages that provide it: nano, vim-enhanced"]);

@@ -248,17 +248,20 @@ fn only_a_good_version_reboots_and_only_after_its_trial() {
 }
 
 #[test]
-fn a_dead_package_source_holds_back_only_a_request_of_an_earlier_release() {
+fn a_dead_package_source_holds_back_no_reboot_but_an_upgrade_of_mgmt_starts_none() {
     needs!(LIGHT, SYSTEMD_NEEDS);
-    let before = "rm -f /etc/apt/sources.list.d/*; echo 'deb file:/srv/none ./' >/etc/apt/sources.list
-        echo 1 notified >/run/mgmt-reboot-requested";
+    let dead_source = "rm -f /etc/apt/sources.list.d/*; echo 'deb file:/srv/none ./' >/etc/apt/sources.list";
     let host = SystemdHost::with_service("true", "resources: {noop: [{name: own}]}\n");
     let boot = host.read(BOOT_ID).unwrap();
-    host.sh(before);
+    host.sh(dead_source);
     host.write(GRAPH_FILE, "resources: {pkg_lists: [{name: daily}], reboot: [{name: host}]}\n");
     host.wait_for("mgmt status", "1 failed");
-    host.wait_for("mgmt status", "and waits for pkg_lists[daily]");
-    host.shell("rm /run/mgmt-reboot-requested; touch /run/reboot-required");
+    // The dead source held back such a request of mgmt 0.1.0.
+    host.sh("systemctl stop mgmt; echo 1 notified >/run/mgmt-reboot-requested; systemctl start mgmt");
+    host.wait_for("mgmt status", "by the upgrade of mgmt");
+    host.wait_for("mgmt status", "1 failed");
+    assert_eq!(host.read(BOOT_ID).unwrap(), boot);
+    host.shell("mgmt resume --yes");
     wait_for_boot_after(&host, &boot);
     host.wait_for("journalctl -u mgmt", "the host is ready again");
 }

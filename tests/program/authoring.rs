@@ -12,5 +12,4 @@ mod reviews;
 mod secret_files;
 mod secrets;
 mod typos;
-mod upgrade;
 mod whole_site;

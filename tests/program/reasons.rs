@@ -27,7 +27,6 @@ fn while_it_lasts(reason: Reason, example: &Example) -> Observation {
     use VertexState::{Busy, Clean, Contested, Failed, Held, Paused, Waiting, WouldChange};
     let (state, is_checked, successor_runs, is_converged) = match reason {
         Reason::UnknownKey => (Failed, NO, NO, YES),
-        Reason::UpgradeHold => (Held, NO, YES, YES),
         Reason::Value | Reason::Secret | Reason::HostFile => (Waiting, NO, NO, YES),
         Reason::Window | Reason::Period => (Clean, NO, YES, YES),
         Reason::Mount | Reason::AgentRestart | Reason::ClusterSemaphore => (Waiting, NO, NO, NO),

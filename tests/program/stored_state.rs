@@ -3,6 +3,7 @@
 //! tests/golden/README.md describes the stored meshes.
 
 mod archives;
+mod upgrade_hold;
 
 use std::collections::BTreeMap;
 use std::fs;

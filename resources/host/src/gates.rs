@@ -7,11 +7,9 @@ mod program;
 mod removals;
 pub mod rights;
 mod system_work;
-mod upgrade;
 
 pub use mount::{MountExemption, MountGate, mentions_mounting, runs_mount};
 pub use open_writer::OpenWriterGate;
 pub use program::ProgramGate;
 pub use removals::RemovalGate;
 pub use system_work::{AgentRestartGate, PackageToolGate, ShutdownGate, system_work};
-pub use upgrade::UpgradeGate;

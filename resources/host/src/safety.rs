@@ -6,7 +6,6 @@ pub mod change;
 pub mod data_records;
 pub mod failed_jobs;
 pub mod held_change;
-pub mod inherited;
 pub mod mounts;
 pub mod open_writers;
 pub mod programs;
@@ -40,7 +39,6 @@ pub struct Safeguards {
     pub restore_point: restore_point::RestorePoint,
     /// The mount points that should have a file system.
     pub mounts: mounts::ExpectedMounts,
-    pub inherited: inherited::SharedInheritance,
     pub open_writers: open_writers::OpenWriters,
     pub programs: programs::YieldedPrograms,
     pub restarts: restarts::ServiceRestarts,
@@ -67,7 +65,6 @@ impl Safeguards {
             failed_jobs: None,
             restore_point: restore_point::RestorePoint::default(),
             mounts: mounts::ExpectedMounts::new(machine),
-            inherited: inherited::SharedInheritance::default(),
             open_writers: open_writers::OpenWriters::default(),
             programs: programs::YieldedPrograms::new(machine),
             restarts: restarts::ServiceRestarts::default(),

@@ -158,7 +158,6 @@ resources:
 };
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
-    let declaration_digest = params.digest();
     let module = params.text("module").unwrap_or_default();
     let mut problems = Vec::from_iter(module_problem(&module).map(|why| ParamProblem::new("module", why)));
     let args = params.text("args").unwrap_or_else(|| "{}".to_owned());
@@ -200,12 +199,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
             warnings,
         });
     }
-    let record = CallRecord {
-        name: context.name.to_owned(),
-        call_digest: invocation.digest(),
-        declaration_digest,
-        host: invocation.host.clone(),
-    };
+    let record =
+        CallRecord { name: context.name.to_owned(), call_digest: invocation.digest(), host: invocation.host.clone() };
     let task =
         AnsibleTask { invocation, record, poll: poll.unwrap_or(USUAL_POLL), history: SharedCallHistory::default() };
     Ok(BuiltResource { relations, resource: Arc::new(task), warnings })

@@ -28,6 +28,7 @@ use mgmt_host::gates::rights;
 use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::files::ignore_missing;
 use mgmt_host::system::systemd::{
     ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, SystemdUnit, UNIT_DIRECTORY,
 };
@@ -45,6 +46,8 @@ pub use declaration::INFO;
 
 /// The directory with the links that start timers at boot.
 const TIMERS_WANTS_DIR: &str = "timers.target.wants";
+/// Where systemd records the last run of each persistent timer.
+const STAMP_DIRECTORY: &str = "/var/lib/systemd/timers";
 /// Validates calendar events and explains errors in them.
 const ANALYZE: &str = "systemd-analyze";
 
@@ -57,8 +60,6 @@ struct Cron {
     job: Option<CronJob>,
     timer: FileResource,
     service: FileResource,
-    /// The service as 0.3.0 wrote it, which stays until the job's declaration changes.
-    legacy_service: FileResource,
     host: HostRef,
     schedule_validated: ScheduleValidated,
 }
@@ -209,12 +210,6 @@ impl Cron {
         LastRun { resource: self.resource.clone(), service, host: &self.host }
     }
 
-    async fn has_legacy_service(&self, context: &CheckContext) -> Result<bool, Fault> {
-        // No watch stands behind this check.
-        let context = CheckContext { watch_epoch: None, event_age: None, ..context.clone() };
-        Ok(matches!(self.legacy_service.check(&context).await?, CheckResult::Converged))
-    }
-
     /// Why the user of the job cannot run it.
     async fn check_user(&self) -> Result<(), Fault> {
         let Some(user) = self.job.as_ref().and_then(|job| job.user.clone()) else { return Ok(()) };
@@ -231,8 +226,10 @@ impl Cron {
         let (manager, timer) = (self.manager(), self.unit_name("timer"));
         let Drift { timer: timer_file, service: service_file, changes, .. } = drift;
         keep_unit_state(&self.host, false, &timer).await?;
-        self.host.safety.change_state(EarlierState::Restarted(timer.clone()))?;
         let changed = timer_file.is_some();
+        if changed || changes.stop {
+            self.host.safety.change_state(EarlierState::Restarted(timer.clone()))?;
+        }
         let reload = changes.reload || changed || service_file.is_some();
         // The timer is stopped before its files are removed, so that it starts nothing in between.
         if changes.stop {
@@ -243,29 +240,40 @@ impl Cron {
         if changes.disable {
             manager.change_links(&timer, LinkChange::Disable).await?;
         }
-        let mut has_changed = changes.stop || changes.disable;
+        let has_calendar = self.job.as_ref().is_some_and(|job| job.schedule != Schedule::Boot);
+        let is_renewed = has_calendar && (changed || changes.start) && self.stop_known_timer(context).await?;
+        if has_calendar && changed {
+            // With `persistent`, systemd would count the times of the new schedule since the last run as missed.
+            let stamp = Path::new(STAMP_DIRECTORY).join(format!("stamp-{timer}"));
+            ignore_missing(std::fs::remove_file(&stamp)).map_err(|error| Fault::path("remove", &stamp, error))?;
+        }
+        let mut has_changed = changes.stop || changes.disable || is_renewed;
         for (file, drift) in [(&self.timer, timer_file), (&self.service, service_file)] {
             if let Some(drift) = drift {
                 file.apply(drift, context).await.map_err(|fault| fault.after_change(has_changed))?;
                 has_changed = true;
             }
         }
-        if changes.enable {
+        // A timer counts from its last start or run, and would run the job immediately for a time that has passed since.
+        // systemd forgets both only when it unloads the timer, which needs a timer that nothing refers to.
+        if is_renewed {
+            manager.change_links(&timer, LinkChange::Disable).await?;
+            manager.reload().await?;
+        }
+        let enable = changes.enable || is_renewed;
+        if enable {
             manager.change_links(&timer, LinkChange::Enable).await?;
         }
         // After a change of links, systemd 257 calls all units of the host outdated until it has reloaded.
-        if reload || changes.enable || changes.disable {
+        if reload || enable || changes.disable {
             manager.reload().await?;
         }
         let Some(job) = &self.job else { return Ok("removed") };
         if job.schedule == Schedule::Boot {
             return Ok("written for the next boot");
         }
-        match (changed, changes.start) {
-            // A running timer reads its schedule only when it starts.
-            (true, _) => self.run_job(JobType::Restart, &timer, context).await?,
-            (false, true) => self.run_job(JobType::Start, &timer, context).await?,
-            (false, false) => {}
+        if changed || changes.start {
+            self.run_job(JobType::Start, &timer, context).await?;
         }
         Ok(match (changed, changes) {
             (true, UnitChanges { start: true, .. }) => "written, enabled and started",
@@ -274,6 +282,18 @@ impl Cron {
             (false, UnitChanges { enable: true, .. }) => "enabled",
             _ => "written",
         })
+    }
+
+    /// Returns whether systemd has loaded the timer.
+    async fn stop_known_timer(&self, context: &ApplyContext) -> Result<bool, Fault> {
+        let timer = self.unit_name("timer");
+        let unit = self.manager().read_unit(&timer).await?;
+        match unit.active {
+            ActiveState::Inactive => return Ok(unit.load != LoadState::Missing),
+            ActiveState::Failed => self.manager().reset_failed(&timer).await?,
+            _ => self.run_job(JobType::Stop, &timer, context).await?,
+        }
+        Ok(true)
     }
 
     async fn run_job(&self, job_type: JobType, unit: &str, context: &ApplyContext) -> Result<(), Fault> {
@@ -326,10 +346,7 @@ impl Resource for Cron {
                 CheckResult::Deferred(awaited) => return Ok(CheckResult::Deferred(awaited)),
             };
         }
-        let [timer, mut service] = files;
-        if timer.is_none() && service.is_some() && self.has_legacy_service(context).await? {
-            service = None;
-        }
+        let [timer, service] = files;
         if let Some(job) = self.job.as_ref().filter(|_| timer.is_some()) {
             self.validate_schedule(job).await?;
         }

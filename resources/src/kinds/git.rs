@@ -25,8 +25,8 @@ use std::time::Duration;
 use rustix::fs::fstat;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, FixedIn, PlannedEffect, PlannedEffects,
-    Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, PlannedEffects, Resource,
+    ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
@@ -73,7 +73,6 @@ struct CheckoutDrift {
     top: PathBuf,
     /// `None` without a clone, because the source was not asked then.
     target: Option<Target>,
-    by_fixed_rule: bool,
 }
 
 impl fmt::Display for CheckoutDrift {
@@ -83,10 +82,6 @@ impl fmt::Display for CheckoutDrift {
 }
 
 impl Drift for CheckoutDrift {
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.by_fixed_rule.then_some(FixedIn::V0_2)
-    }
-
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         vec![(self.top.clone(), PlannedEffect::Anything)]
     }
@@ -173,7 +168,6 @@ impl Checkout {
             difference: format!("{state}, wanted {} of {}{condition}", self.reference, self.source.url),
             top: self.path.ancestors().take_while(is_created).last().unwrap_or(&self.path).to_owned(),
             target: None,
-            by_fixed_rule: false,
         }))
     }
 
@@ -208,12 +202,6 @@ impl Checkout {
             .mode_difference(&tree.git.handle)?
             .map(|(present, wanted)| format!("mode is {present:04o}, wanted {wanted:04o}"));
         let checkout = self.difference(&tree, &target).await?;
-        // Earlier releases took the edits of the graph for local work.
-        let was_refused = tree.has_managed_edits && self.local_work == LocalWork::Keep;
-        let by_fixed_rule = checkout.is_some()
-            && origin.is_none()
-            && mode.is_none()
-            && (was_refused || self.has_commits(&tree, &target).await?);
         let mut differences: Vec<_> = [origin, mode, checkout].into_iter().flatten().collect();
         if differences.is_empty() && context.is_unfinished && self.is_clean(&tree).await? {
             // Its repair finds nothing to do, and so ends the failure.
@@ -226,14 +214,7 @@ impl Checkout {
             return Ok(CheckResult::Converged);
         }
         let (difference, top) = (differences.join("; "), self.path.clone());
-        Ok(CheckResult::Drifted(CheckoutDrift { difference, top, target: Some(target), by_fixed_rule }))
-    }
-
-    /// Whether it is right by all that earlier releases compared: commits, and with `force` the edits.
-    async fn has_commits(&self, tree: &WorkTree<'_>, target: &Target) -> Result<bool, Fault> {
-        Ok(tree.head.as_ref() == Some(&target.commit)
-            && (self.local_work == LocalWork::Keep || tree.edits.is_none())
-            && (!self.submodules || submodules::difference(&tree.git, self.local_work).await?.is_none()))
+        Ok(CheckResult::Drifted(CheckoutDrift { difference, top, target: Some(target) }))
     }
 
     /// The present and the wanted mode of the directory, if they differ.

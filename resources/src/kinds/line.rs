@@ -453,10 +453,9 @@ fn take_line(params: &mut Params, field: &'static str, problems: &mut Vec<ParamP
 
 #[cfg(test)]
 mod tests {
-    use mgmt_engine::resource::{Cause, FixedIn};
 
     use super::*;
-    use crate::bed::{TestBed, TestCheckResult, check_resource};
+    use crate::bed::TestBed;
 
     #[test]
     fn invalid_parameters_are_refused_with_one_reason() {
@@ -532,26 +531,6 @@ mod tests {
             let result = second_check.await.unwrap_or_else(|reason| reason);
             assert!(result.contains(wanted.err().unwrap_or("right")), "{expression}: {result}");
             assert_eq!(bed.read("f").unwrap(), wanted.unwrap_or(before), "{expression}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_line_that_is_only_above_its_anchor_is_held_after_an_upgrade() {
-        let bed = TestBed::new();
-        let (plain, selected) = (&[][..], &[("starts", "k=")][..]);
-        for (others, before, wanted) in [
-            (plain, "k=1\n[b]\n", Some(FixedIn::V0_3)),
-            (plain, "[b]\n", None),
-            (&[("state", "absent")], "k=1\n[b]\nk=1\n", None),
-            (selected, "k=1\n[b]\n", None),
-        ] {
-            std::fs::write(bed.path("f"), before).unwrap();
-            let pairs = [&[("path", "f"), ("line", "k=1"), ("below", "[b]")], others].concat();
-            let resource = bed.build(&INFO, &build, &pairs).unwrap().resource;
-            let Ok(TestCheckResult::Drifted(drift)) = check_resource(&resource, Cause::First).await else {
-                panic!("no drift for {pairs:?} in {before:?}")
-            };
-            assert_eq!(drift.fixed_in(), wanted, "{pairs:?} in {before:?}");
         }
     }
 

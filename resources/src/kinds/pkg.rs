@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Drift, Fault, FixedIn, PlannedEffect,
-    Prefetch, Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Drift, Fault, PlannedEffect, Prefetch,
+    Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::safety::held_change::HeldChange;
@@ -240,10 +240,7 @@ struct Pkg {
 /// What is wrong with the package.
 #[derive(Debug, PartialEq, Eq)]
 enum PkgDrift {
-    Differs {
-        parts: Vec<String>,
-        fixed_in: Option<FixedIn>,
-    },
+    Differs(Vec<String>),
     /// Only that apt has it as a dependency of others.
     Automatic,
 }
@@ -251,17 +248,13 @@ enum PkgDrift {
 impl fmt::Display for PkgDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Differs { parts, .. } => f.write_str(&parts.join("; ")),
+            Self::Differs(parts) => f.write_str(&parts.join("; ")),
             Self::Automatic => f.write_str("is marked as automatically installed"),
         }
     }
 }
 
 impl Drift for PkgDrift {
-    fn fixed_in(&self) -> Option<FixedIn> {
-        if let Self::Differs { fixed_in, .. } = self { *fixed_in } else { None }
-    }
-
     fn is_only_noted(&self) -> bool {
         *self == Self::Automatic
     }
@@ -319,20 +312,10 @@ impl Resource for Pkg {
             }
             return self.check_settings(&change, context).await;
         };
-        let fixed_in = Box::pin(self.fixed_in(&change)).await?;
         if context.purpose == Purpose::Converge {
-            let mut parts = vec![difference.to_string()];
-            // Whoever accepts a held change has to see what it removes.
-            if fixed_in.is_some() {
-                match Box::pin(self.host.packages.forecast(self.provider, &change)).await {
-                    Ok(removed) if removed.is_empty() => {}
-                    Ok(removed) => parts.push(format!("would also remove {}", list_packages(&removed))),
-                    Err(error) => parts.push(format!("would fail: {}", error.fault)),
-                }
-            }
-            return Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }));
+            return Ok(CheckResult::Drifted(PkgDrift::Differs(vec![difference.to_string()])));
         }
-        Box::pin(self.forecast(&change, difference, fixed_in, context)).await
+        Box::pin(self.forecast(&change, difference, context)).await
     }
 
     fn prefetch(&self) -> Option<Prefetch> {
@@ -376,15 +359,6 @@ impl Pkg {
         self.file.as_ref()?.path()
     }
 
-    /// Whether earlier releases refused this change. Asking dnf takes seconds, so only a held resource does.
-    async fn fixed_in(&self, change: &PackageChange) -> Result<Option<FixedIn>, Fault> {
-        let HostServices { safety, packages, .. } = &*self.host;
-        let is_new = safety.inherited.is_held(&self.removal_owner.resource)
-            && change.origin != PackageOrigin::UnreadFile
-            && packages.needs_substitution(self.provider, change).await?;
-        Ok(is_new.then_some(FixedIn::V0_3))
-    }
-
     /// The rest of the check, for a package that needs no transaction as far as is known.
     async fn check_settings(
         &self,
@@ -402,7 +376,7 @@ impl Pkg {
             differences.push(words);
         }
         if !differences.is_empty() {
-            return drifted(PkgDrift::Differs { parts: differences, fixed_in: None });
+            return drifted(PkgDrift::Differs(differences));
         }
         if is_plan
             && change.wanted == DesiredPackageState::Newest
@@ -414,11 +388,9 @@ impl Pkg {
         Ok(if needs_mark { CheckResult::Drifted(PkgDrift::Automatic) } else { CheckResult::Converged })
     }
 
-    /// Whether `apt autoremove` could remove a newly declared package. An upgrade of mgmt alone changes no mark.
+    /// Whether `apt autoremove` could remove a newly declared package.
     async fn needs_manual_mark(&self, cause: Cause) -> Result<bool, Fault> {
-        let is_new = matches!(cause, Cause::First | Cause::Reload)
-            && !self.host.safety.inherited.is_held(&self.removal_owner.resource);
-        Ok(is_new
+        Ok(matches!(cause, Cause::First | Cause::Reload)
             && self.package.wanted != DesiredPackageState::Uninstalled
             && rights::is_root()
             && self.host.packages.maintenance(self.provider).is_automatic(&self.package.name).await?)
@@ -479,7 +451,6 @@ impl Pkg {
         &self,
         change: &PackageChange,
         difference: PackageDrift,
-        fixed_in: Option<FixedIn>,
         context: &CheckContext,
     ) -> Result<CheckResult<PkgDrift>, Fault> {
         // PackageKit may allow users to change packages.
@@ -495,7 +466,7 @@ impl Pkg {
         parts.extend((change.hold == Some(true)).then(|| "would be put on hold".to_owned()));
         if change.origin == PackageOrigin::UnreadFile {
             parts.push("the package file and its dependencies are only checked when applying".to_owned());
-            return Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }));
+            return Ok(CheckResult::Drifted(PkgDrift::Differs(parts)));
         }
         let gets_new_lists = packages.expects_other_versions(planned)
             || packages.maintenance(self.provider).lacks_lists()
@@ -524,7 +495,7 @@ impl Pkg {
             Err(error) if error.depends_on_sources => return Err(Fault::missing(error.fault.to_string())),
             Err(error) => return Err(error.fault),
         }
-        Ok(CheckResult::Drifted(PkgDrift::Differs { parts, fixed_in }))
+        Ok(CheckResult::Drifted(PkgDrift::Differs(parts)))
     }
 
     fn relations(&self) -> ResourceRelations {

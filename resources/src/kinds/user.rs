@@ -23,8 +23,8 @@ use std::sync::{Arc, Weak};
 
 use mgmt_engine::reason::Reason;
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FixedIn, IdAllocation, PackageOverlap,
-    PlannedEffect, Purpose, Removals, RepairTarget, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, IdAllocation, PackageOverlap, PlannedEffect,
+    Purpose, Removals, RepairTarget, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::{links, rights};
@@ -119,7 +119,6 @@ struct Drift {
     /// In a plan: the file of keys, if it changes or ends with the user.
     keys: Option<Box<resource::ContentChange>>,
     left_groups: Option<Removals>,
-    fixed_in: Option<FixedIn>,
     directory_user: Option<AccountUser>,
 }
 
@@ -137,10 +136,6 @@ impl fmt::Display for Drift {
 impl resource::Drift for Drift {
     fn removals(&self) -> Option<&Removals> {
         self.left_groups.as_ref()
-    }
-
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.fixed_in
     }
 
     fn target(&self) -> RepairTarget {
@@ -365,7 +360,6 @@ impl User {
                 return Ok(CheckResult::Unknown(why));
             }
             drift.differences.extend(self.private_differences(desired, user, false).await?);
-            drift.fixed_in = Some(FixedIn::V0_4);
             if context.purpose != Purpose::Converge {
                 drift.keys = ssh_directory::planned_change(Some(user), Some(keys)).map(Box::new);
             }
@@ -388,7 +382,7 @@ impl User {
     /// The drift of a user that `/etc/passwd` lacks. `name` is spelled as in the directory.
     fn local_groups_drift(&self, name: &str, differences: Vec<UserDifference>) -> Result<Drift, Fault> {
         let (commands, left_groups) = (memberships::commands(name, &differences), self.left_groups(&differences));
-        let drift = Drift { differences, left_groups, fixed_in: Some(FixedIn::V0_3), ..Drift::default() };
+        let drift = Drift { differences, left_groups, ..Drift::default() };
         match commands {
             Some(commands) => Ok(Drift { commands, ..drift }),
             None => Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}"))),
@@ -512,7 +506,6 @@ impl User {
         let password = password.map(|password| AccountCommand::set_password(&self.name, password));
         Ok(Drift {
             left_groups: self.left_groups(&differences),
-            fixed_in: (differences == [UserDifference::AccessEnded(None)]).then_some(FixedIn::V0_2),
             differences,
             commands: command.into_iter().chain(password).collect(),
             effects,

@@ -1,5 +1,5 @@
-//! What waits for `mgmt confirm`: held removals, changes that an upgrade holds, unfinished repairs, objects
-//! that were recreated without their data, failed jobs, and revoked access that a rollback restored.
+//! What waits for `mgmt confirm`: held removals, unfinished repairs, objects that were recreated without their data,
+//! failed jobs, and revoked access that a rollback restored.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -82,12 +82,11 @@ impl Hold {
         let names: BTreeSet<_> = selected.map(|resource| resource.id.0.to_string()).collect();
         let mut held = all_held(host.directory())?;
         held.retain(|held| match held.kind {
-            HoldKind::Removal(_) => held.concerns(&names),
-            // It needs a target, so that confirming an upgrade during an outage creates no account.
-            HoldKind::LocalAccount => !targets.is_empty() && held.concerns(&names),
-            HoldKind::Upgrade(_) | HoldKind::UpgradeWithError(_) => targets.is_empty() || held.concerns(&names),
+            HoldKind::Removal(_) => names.contains(&held.resource),
+            // It needs a target, so that confirming a removal during an outage creates no account.
+            HoldKind::LocalAccount => !targets.is_empty() && names.contains(&held.resource),
         });
-        // An unfinished repair needs a target, so that confirming an upgrade does not cover half a migration.
+        // An unfinished repair needs a target, so that confirming a removal does not cover half a migration.
         let mut unfinished = if targets.is_empty() {
             Vec::new()
         } else {
@@ -114,7 +113,7 @@ impl Hold {
 
     pub fn resource(&self) -> String {
         match self {
-            Self::Change(held) => held.name(),
+            Self::Change(held) => held.resource.clone(),
             Self::Unfinished(failure) => failure.resource.0.to_string(),
             Self::DataLoss(record) => record.resource.clone(),
             Self::FailedJob(job) => job.resource.clone(),
@@ -125,16 +124,13 @@ impl Hold {
     pub fn record(&self, host: &str) -> HoldRecord {
         let digest = |whole| format!("{:.24}", ContentHash::of(to_json((host, whole)).to_string()));
         match self {
-            Self::Change(held) => {
-                let can_be_accepted = !matches!(held.kind, HoldKind::UpgradeWithError(_));
-                HoldRecord {
-                    resource: self.resource(),
-                    reason: held.reason(),
-                    items: held.items.iter().cloned().collect(),
-                    more_items: 0,
-                    digest: can_be_accepted.then(|| digest(to_json((held.name(), held.reason(), &held.items)))),
-                }
-            }
+            Self::Change(held) => HoldRecord {
+                resource: self.resource(),
+                reason: held.reason(),
+                items: held.items.iter().cloned().collect(),
+                more_items: 0,
+                digest: Some(digest(to_json((&held.resource, held.reason(), &held.items)))),
+            },
             Self::Unfinished(failure) => HoldRecord {
                 resource: self.resource(),
                 reason: format!("failed: {}", failure.fault),
@@ -197,9 +193,9 @@ impl Hold {
     }
 }
 
-/// The held removals, and the changes that an upgrade holds, of the resources with these names.
+/// The held changes of the resources with these names.
 pub fn held_changes(directory: &Path, names: &BTreeSet<String>) -> Result<Vec<HeldChange>, Failure> {
-    Ok(all_held(directory)?.into_iter().filter(|held| held.concerns(names)).collect())
+    Ok(all_held(directory)?.into_iter().filter(|held| names.contains(&held.resource)).collect())
 }
 
 fn all_held(directory: &Path) -> Result<Vec<HeldChange>, Failure> {

@@ -52,7 +52,16 @@ struct CacheHeader {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     unconfirmed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    gone: Option<GoneExporters>,
+    gone: Option<CachedGone>,
+}
+
+/// See [`GoneExporters`].
+#[derive(Debug, Serialize, Deserialize)]
+struct CachedGone {
+    hosts: BTreeMap<String, u64>,
+    /// Always empty. Without it, mgmt 0.4.0 would take the file for damaged, and replace it.
+    #[serde(skip_deserializing)]
+    inherited: Vec<String>,
 }
 
 /// A kind whose exports the cache contains.
@@ -169,7 +178,7 @@ impl CacheSection {
             revision: known.view.revision().0,
             at_ms: unix_ms(),
             unconfirmed: known.unconfirmed,
-            gone: known.gone.as_deref().cloned(),
+            gone: known.gone.as_ref().map(|gone| CachedGone { hosts: gone.hosts.clone(), inherited: Vec::new() }),
             kinds: known.view.kinds().iter().map(|kind| CachedKind { kind: kind.clone() }).collect(),
         };
         for line in std::iter::once(serde_json::to_vec(&header)).chain(lines.map(|line| serde_json::to_vec(&line))) {
@@ -215,7 +224,7 @@ impl CachedExports {
                 view: ExportView::from_entries(Revision(header.revision), kinds, entries),
                 earlier: Arc::new(earlier),
                 unconfirmed: header.unconfirmed,
-                gone: header.gone.map(Arc::new),
+                gone: header.gone.map(|gone| Arc::new(GoneExporters { hosts: gone.hosts })),
                 may_be_old: false,
             },
             written_at: Some(SystemTime::UNIX_EPOCH + Duration::from_millis(header.at_ms)),

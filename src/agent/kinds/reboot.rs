@@ -34,7 +34,7 @@ const DEFAULT_MARKER: &str = "/run/reboot-required";
 const DEFAULT_COOLDOWN: Duration = Duration::from_secs(600);
 
 /// The table entry of the kind.
-pub(super) static INFO: KindInfo = KindInfo {
+pub(crate) static INFO: KindInfo = KindInfo {
     name: "reboot",
     traits: KindTraits {
         leaves_remnants: false,
@@ -181,17 +181,12 @@ impl RebootResource {
     /// A request keeps its time when its reason changes, so that a loop stays recognised.
     fn wanted_request(&self, present: Option<&RebootRequest>, is_notified: bool) -> Option<RebootRequest> {
         let uptime_s = present.map_or_else(uptime_s, |request| request.uptime_s);
-        let waits_for_sources = present.is_some_and(|request| request.waits_for_sources);
         if is_notified || present.is_some_and(|request| request.marker.is_none()) {
-            return Some(RebootRequest { uptime_s, waits_for_sources, marker: None });
+            return Some(RebootRequest { uptime_s, marker: None });
         }
         // The marker of the present request may be that of another graph.
         let mut markers = present.and_then(|request| request.marker.as_ref()).into_iter().chain(&self.markers);
-        markers.find(|path| path.exists()).map(|path| RebootRequest {
-            uptime_s,
-            waits_for_sources,
-            marker: Some(path.clone()),
-        })
+        markers.find(|path| path.exists()).map(|path| RebootRequest { uptime_s, marker: Some(path.clone()) })
     }
 
     fn hand_to_service(&self, request: Option<&RebootRequest>) {

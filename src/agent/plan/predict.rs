@@ -137,27 +137,12 @@ impl Prediction {
     }
 }
 
-/// An operator accepts what an upgrade holds after reading the plan, so the plan shows the change, with a remark.
-async fn check_behind_upgrade_hold(
-    resource: GatedResource,
-    context: CheckContext,
-    remark: &mut &'static str,
-) -> Result<CheckResult<Box<dyn PendingRepair>>, Fault> {
-    let check = |may_change| resource.check(context.clone(), CheckUse { may_change, is_trusted: false }, None);
-    match check(true).await {
-        Ok(CheckResult::Deferred(deferral)) if deferral.reason == Reason::UpgradeHold => {}
-        result => return result,
-    }
-    *remark = " (held since the upgrade of mgmt, until `mgmt confirm`, an edit or a deploy)";
-    check(false).await
-}
-
 /// Predicts the result for one vertex.
 pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext) -> Prediction {
     let vertex = &graph.vertices()[number];
     let refresh_pending = context.refresh_pending;
-    let mut remark = "";
-    let check = check_behind_upgrade_hold(vertex.gated(), context, &mut remark);
+    let resource = vertex.gated();
+    let check = resource.check(context, CheckUse { may_change: true, is_trusted: false }, None);
     let result = match vertex.meta.timeout {
         None => check.await,
         Some(limit) => tokio::time::timeout(limit, check)
@@ -194,8 +179,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
                 if is_sensitive { Vec::new() } else { drift.warnings().iter().map(|it| blank(it)).collect() };
             let is_restorable = drift.is_restorable();
             let notifies = !drift.is_only_noted();
-            let result =
-                PlannedResult::WouldChange { drift: text + remark, files, noop, warnings, is_restorable, notifies };
+            let result = PlannedResult::WouldChange { drift: text, files, noop, warnings, is_restorable, notifies };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }
         Err(fault) if fault.forecast().is_some() => {

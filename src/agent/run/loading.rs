@@ -20,10 +20,8 @@ use mgmt_site::assemble::{self, AssembledGraph, GraphExchange, GraphPart, GraphU
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
 use crate::prune::{PruneInput, PruneOptions, Pruner};
-use crate::service::index::IndexRules;
 use crate::service::trust::{is_own_file_in, is_private_directory, untrusted_file};
 use crate::settings::RunSettings;
-use crate::upgrade::UpgradeHold;
 
 /// Why the engine gets another graph.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +40,6 @@ pub(super) struct LoadedGraph {
     pub(super) relations: Vec<mgmt_resources::kind::ResourceRelations>,
     /// The file and line of each vertex. Removals have none.
     pub(super) places: Vec<String>,
-    pub(super) rules: IndexRules,
     pub(super) switch: Option<assemble::PruneSwitch>,
     pub(super) exchange: GraphExchange,
     /// The version of the known exports that the graph was assembled with.
@@ -52,8 +49,6 @@ pub(super) struct LoadedGraph {
     pub(super) needs_mesh: bool,
     pub(super) declares_name: bool,
     pub(super) problems: GraphProblems,
-    /// The resources that are held because an upgrade has changed their result.
-    pub(super) held: Vec<String>,
 }
 
 pub(super) fn with_logged_problems(result: Result<LoadedGraph, GraphProblems>) -> Result<LoadedGraph, GraphProblems> {
@@ -66,14 +61,11 @@ pub(super) fn load_quietly(
     site: &mut GraphSite,
     cause: GraphCause,
     settings: &RunSettings,
-    upgrade: &UpgradeHold,
     exports: &VersionedExports,
     host: &Arc<HostServices>,
 ) -> Result<LoadedGraph, GraphProblems> {
     // Most runs that end by themselves have only one graph.
     site.keeps_results = !settings.exit_when_converged || cause == GraphCause::InputsChanged;
-    let assemble = |site: &mut GraphSite| assemble::assemble(site, &settings.options, &exports.known, KINDS, host);
-    let (assembled, rules) = upgrade.assemble(site, &settings.options.file, assemble);
     let AssembledGraph {
         graph,
         part,
@@ -86,7 +78,7 @@ pub(super) fn load_quietly(
         relations,
         locations,
         ..
-    } = assembled;
+    } = assemble::assemble(site, &settings.options, &exports.known, KINDS, host);
     if host.is_service
         && let Some(why) = untrusted_part(site, settings)
     {
@@ -94,7 +86,6 @@ pub(super) fn load_quietly(
     }
     let Some(graph) = graph.filter(|_| problems.errors() == 0) else { return Err(problems) };
     log_rendered(expansion.rendered_templates);
-    let held = expansion.rule_changes.iter().map(|change| change.resource.clone()).collect();
     let switch = expansion.prune.clone();
     site.remember(expansion);
     // With a mesh, each change of an export may need them.
@@ -109,7 +100,6 @@ pub(super) fn load_quietly(
         part,
         relations,
         places,
-        rules,
         switch,
         exchange,
         exports_version: exports.version,
@@ -117,7 +107,6 @@ pub(super) fn load_quietly(
         needs_mesh,
         declares_name,
         problems,
-        held,
     })
 }
 

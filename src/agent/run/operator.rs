@@ -59,10 +59,6 @@ impl Agent {
         match input {
             OperatorInput::Pauses => {
                 tokio::task::block_in_place(|| self.control.pauses.review());
-                // `mgmt confirm` announces itself in the same way.
-                if self.upgrade.is_active() {
-                    self.assemble_again(&self.exchange.state.status().exports);
-                }
             }
             OperatorInput::Settings => {
                 self.operator.settings.changes.settled().await;

@@ -1,6 +1,7 @@
 //! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
 
 pub(super) mod change_log;
+pub(super) mod migration;
 mod new_graph;
 mod notices;
 mod origins;

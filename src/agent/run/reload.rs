@@ -111,7 +111,7 @@ impl Agent {
         self.exchange.updater = None;
         let exports = self.exchange.state.status().exports;
         let mut result = tokio::task::block_in_place(|| {
-            load_quietly(&mut site, GraphCause::FileRead, &self.settings, &self.upgrade, &exports, &self.host)
+            load_quietly(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host)
         });
         if !self.is_whole(&site) || result.as_mut().is_ok_and(|loaded| self.postpones_edit(&site, loaded)) {
             return false;
@@ -181,7 +181,7 @@ impl Agent {
             return false;
         }
         let result = tokio::task::block_in_place(|| {
-            load_quietly(&mut self.site, GraphCause::InputsChanged, &self.settings, &self.upgrade, exports, &self.host)
+            load_quietly(&mut self.site, GraphCause::InputsChanged, &self.settings, exports, &self.host)
         });
         let mut is_new = false;
         match result {
@@ -213,17 +213,7 @@ impl Agent {
         if self.site_watch.rejected_site.is_none() {
             self.set_graph_error(None);
         }
-        self.warn_of_upgrade(loaded);
         drop(self.try_mesh(loaded.needs_mesh));
-    }
-
-    pub(super) fn warn_of_upgrade(&self, loaded: &LoadedGraph) {
-        let warning = format!(
-            "held for confirmation, because this mgmt release interprets the graph differently: {}. `mgmt validate` \
-             lists the affected lines, `mgmt plan` shows the changes, and `mgmt confirm` applies them",
-            some_of(&loaded.held)
-        );
-        self.control.set_warning("upgrade", (!loaded.held.is_empty()).then_some(warning));
     }
 
     /// Starts the mesh if it is needed. A failure is also logged, and shown in the status.

@@ -68,7 +68,6 @@ impl Agent {
     fn load_version(&mut self, version: Option<(BundleId, u64)>) -> Result<(), String> {
         let deploys = &self.control.deploys;
         *deploys.damage.lock() = None;
-        self.upgrade.switch_version(version.map(|(_, number)| number) != deploys.state().runs.map(|runs| runs.number));
         let installed = version.map(|(bundle, number)| deploys.install(bundle, number)).transpose();
         let failure = installed.as_ref().err().map(|failure| failure.to_string());
         let choice = installed.unwrap_or_else(|_| Some(GraphChoice::unavailable(deploys.directory.path("missing"))));
@@ -78,9 +77,8 @@ impl Agent {
         let mut site =
             if self.site.is_at(self.settings.source.file()) { self.site.reopen() } else { self.settings.source.open() };
         let exports = self.exchange.state.status().exports;
-        let loaded = block_in_place(|| {
-            load_quietly(&mut site, GraphCause::FileRead, &self.settings, &self.upgrade, &exports, &self.host)
-        });
+        let loaded =
+            block_in_place(|| load_quietly(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host));
         // After a failure, the only problem is that the placeholder for the graph does not exist.
         let result = match if failure.is_some() { loaded } else { with_logged_problems(loaded) } {
             Ok(mut loaded) => {

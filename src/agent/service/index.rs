@@ -6,16 +6,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::time::SystemTime;
 
 use foldhash::HashMap;
-use mgmt_engine::resource::FixedIn;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_host::system::files::Durability;
 use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::traits::{KindTraits, Subject};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use mgmt_site::exports::GraphExchange;
@@ -125,47 +122,25 @@ impl IndexedResource {
     }
 }
 
-/// By which rules for values, templates and `hosts` a graph was read.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum IndexRules {
-    /// Those of the releases that did not write this field.
-    #[default]
-    Earlier,
-    /// Those of this release.
-    Current,
+/// mgmt 0.4.0 takes an index without these fields for that of an older release, and then holds changes. It may run
+/// again after this release, as the rescue program.
+#[derive(Debug, Serialize)]
+struct RulesOfRelease04 {
+    rules: &'static str,
+    kind_rules: u32,
 }
 
-/// The revision of the rules by which kinds have judged the host. The default is that of this release.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct KindRules(pub(crate) u32);
-
-impl KindRules {
-    /// That of the releases that did not write it.
-    pub(crate) const EARLIEST: Self = Self(0);
-}
-
-impl Default for KindRules {
+impl Default for RulesOfRelease04 {
     fn default() -> Self {
-        Self(FixedIn::LATEST as u32)
+        Self { rules: "current", kind_rules: 3 }
     }
-}
-
-/// The rules that an upgrade may have changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RuleSet {
-    Language,
-    Kinds,
 }
 
 /// All resources of a graph.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct HostIndex {
-    /// The rules by which it was read. They come first in the file, because each start looks at them.
-    #[serde(default)]
-    pub rules: IndexRules,
-    #[serde(default)]
-    pub kind_rules: KindRules,
+    #[serde(flatten, skip_deserializing)]
+    rules: RulesOfRelease04,
     /// The resources of this host.
     pub resources: Vec<IndexedResource>,
     /// The resources that it exports.
@@ -197,7 +172,7 @@ impl HostIndex {
         }
         inputs.add_edges(graph, |number| !resources[number].traits.writes_contents());
         let exports = exchange.exports.iter().map(|export| StoredId(export.id.clone())).collect();
-        Self { resources, exports, rules: IndexRules::Current, inputs, ..Self::default() }
+        Self { resources, exports, inputs, ..Self::default() }
     }
 
     /// The resource with this id.
@@ -229,8 +204,8 @@ impl HostIndex {
         Self { numbers: OnceLock::new(), ..self }
     }
 
-    /// The file in a state directory. `T` is the index, or a part of it.
-    pub(crate) fn file<T: Serialize + DeserializeOwned>(directory: &Path) -> StateFile<T> {
+    /// The file in a state directory.
+    pub(crate) fn file(directory: &Path) -> StateFile<Self> {
         StateFile::bare(directory.join("resources"), Damage::Discard("The next run writes it again"))
             .durability(Durability::None)
     }
@@ -238,24 +213,6 @@ impl HostIndex {
     /// Reads the index in a state directory. A missing or damaged one is empty.
     pub fn load(directory: &Path) -> Self {
         Self::file(directory).load_or_warn().unwrap_or_default()
-    }
-
-    /// By which rules and when the index in a state directory was written. `None` if all are those of this release.
-    pub(crate) fn written_by_other_release(directory: &Path) -> Option<(IndexRules, KindRules, SystemTime)> {
-        #[derive(Serialize, Deserialize)]
-        struct OnlyRules {
-            #[serde(default)]
-            rules: IndexRules,
-            kind_rules: Option<KindRules>,
-        }
-        let file = Self::file::<OnlyRules>(directory);
-        let current = file.encode(&OnlyRules { rules: IndexRules::Current, kind_rules: Some(KindRules::default()) });
-        if current.is_ok_and(|object| file.starts_with(&[&object[..object.len() - 1], b","].concat())) {
-            return None;
-        }
-        let written = file.load_or_warn()?;
-        let time = file.path().metadata().ok()?.modified().ok()?;
-        Some((written.rules, written.kind_rules.unwrap_or(KindRules::EARLIEST), time))
     }
 
     /// Writes the index into a state directory, unless it is there.

@@ -54,7 +54,7 @@ pub struct RollbackArgs {
 /// `mgmt confirm`
 #[derive(Debug, ArgGroup)]
 #[command(after_help = "Lists what needs confirmation, and asks about each item: removals above the limit, remnants \
-    (orphaned resources), changes held after an upgrade, unfinished repairs, recreated databases, and access \
+    (orphaned resources), unfinished repairs, recreated databases, and access \
     that a rollback restored. Without a terminal, it only lists them.\n\n\
     While `mgmt apply --agent` waits for a new SSH login, this command confirms that login and nothing else.\n\n\
     Examples:\n  \

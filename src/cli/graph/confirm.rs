@@ -42,7 +42,7 @@ pub(in crate::cli) fn run(args: &ConfirmArgs, style: ResultStyle) -> Result<Exit
     let dialog = Dialog { host: &host, yes: args.yes, can_ask: io::stdin().is_terminal() };
     let mut problems = Vec::new();
     for hold in &holds {
-        problems.extend(dialog.confirm_hold(hold)?);
+        dialog.confirm_hold(hold)?;
     }
     for removal in &removals {
         problems.extend(dialog.confirm_removal(removal)?);
@@ -125,19 +125,14 @@ impl Dialog<'_> {
         Ok(self.yes || (self.can_ask && ask(question)?))
     }
 
-    /// Returns the problem, if there is one.
-    fn confirm_hold(&self, hold: &Hold) -> Result<Option<String>, Failure> {
-        let question = match question_for(hold) {
-            Ok(question) => question,
-            Err(failure) => return Ok(Some(failure.to_string())),
-        };
+    fn confirm_hold(&self, hold: &Hold) -> Result<(), Failure> {
         hold.record(self.host.name()).lines().into_iter().try_for_each(print_line)?;
-        if self.agrees(question)? {
+        if self.agrees(question_for(hold))? {
             hold.accept(self.host, &operator_name())?;
             let when = if self.host.reread_decisions()? { "" } else { "; it takes effect at the next run" };
             print_line(format!("confirmed: {}{when}", hold.resource()))?;
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Returns the problems.

@@ -20,7 +20,6 @@ use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
 use mgmt_agent::service::pending_refreshes::RefreshOwner;
 use mgmt_agent::service_view::ServiceView;
 use mgmt_agent::settings::GraphSource;
-use mgmt_agent::upgrade::fixed_rules::planned_inheritance;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_fleet::caller::local_pruning;
@@ -114,9 +113,6 @@ pub(in crate::cli) fn make(
     let mut site = assemble::GraphSite::open(path);
     let mut assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
     source::warn_of_writers(&site);
-    if let Some(graph) = &assembled.graph {
-        host.safety.inherited.add(planned_inheritance(&host_dir.path(), &site, graph));
-    }
     let runner = if matches!(applier, Applier::Command) { Runner::Preview } else { Runner::Service };
     let given = PruneOptions { runner, ..given };
     let (remnants, access_changes) =

@@ -9,7 +9,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::counted;
-use mgmt_site::assemble::{AssembledGraph, EarlierRules, KnownExports, RuleChange};
+use mgmt_site::assemble::{AssembledGraph, KnownExports};
 use mgmt_site::fleet::Fleet;
 use serde::Serialize;
 
@@ -50,7 +50,6 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
             let only = (!args.all_hosts && args.fleet.agent.host_dir.hostname.is_some()).then_some(&*reader.hostname);
             warnings.extend(validate_fleet(file, &mut site, fleet, only, &mut reports)?);
         } else {
-            site.site.earlier_rules = EarlierRules::Compare;
             reports.push(ValidationReport::new(file, None, site.assemble_here(&KnownExports::default())));
         }
         // Otherwise it would repeat their errors.
@@ -97,7 +96,6 @@ fn validate_fleet<'a>(
 ) -> Result<Vec<String>, Failure> {
     only.into_iter().try_for_each(|host| check_member(fleet, host))?;
     let mesh = site.settle(fleet)?;
-    site.site.earlier_rules = EarlierRules::Compare;
     let mut review = FleetReview::default();
     for host in fleet.hosts.keys().filter(|host| only.is_none_or(|only| only == *host)) {
         let assembled = site.assemble_for(host, fleet, &mesh);
@@ -132,9 +130,6 @@ struct ValidationReport<'a> {
     /// The resources that wait for a value. They are checked only in part.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     waiting: BTreeMap<String, String>,
-    /// The resources that an upgraded agent holds, because earlier releases made them differently.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    upgrade_holds: Vec<RuleChange>,
 }
 
 impl<'a> ValidationReport<'a> {
@@ -152,7 +147,6 @@ impl<'a> ValidationReport<'a> {
             elsewhere: assembled.for_other_hosts,
             problems: assembled.problems,
             waiting,
-            upgrade_holds: assembled.expansion.rule_changes,
         }
     }
 
@@ -173,15 +167,7 @@ impl<'a> ValidationReport<'a> {
         )?;
         self.waiting
             .iter()
-            .try_for_each(|(id, reason)| writeln!(out, "  {} would wait for {}", Escaped(id), Escaped(reason)))?;
-        if !self.upgrade_holds.is_empty() {
-            writeln!(
-                out,
-                "  hosts upgraded from an earlier mgmt release will hold these resources for confirmation (`mgmt \
-                 explain upgrade`):"
-            )?;
-        }
-        self.upgrade_holds.iter().try_for_each(|change| writeln!(out, "    {}", Escaped(&change.to_string())))
+            .try_for_each(|(id, reason)| writeln!(out, "  {} would wait for {}", Escaped(id), Escaped(reason)))
     }
 }
 

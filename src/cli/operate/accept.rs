@@ -1,5 +1,5 @@
-//! The questions about held removals, what an upgrade has changed, unfinished repairs and lost data: those of
-//! `mgmt confirm`, `mgmt resume --accept` and `mgmt apply`.
+//! The questions about held removals, unfinished repairs and lost data: those of `mgmt confirm`,
+//! `mgmt resume --accept` and `mgmt apply`.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
@@ -60,9 +60,8 @@ pub(super) fn refuse_unconfirmed(host: &OperatedHost, resources: &[&IndexedResou
     Err(Failure::new(Exit::Failed, "this change is held for confirmation: run `mgmt confirm` to apply it"))
 }
 
-/// Fails for a hold that no confirmation can end.
-pub(in crate::cli) fn question_for(hold: &Hold) -> Result<&'static str, Failure> {
-    Ok(match hold {
+pub(in crate::cli) fn question_for(hold: &Hold) -> &'static str {
+    match hold {
         Hold::Unfinished(_) => "Mark it as done, unless its check finds drift?",
         Hold::DataLoss(_) => "Is its data restored, or no longer needed?",
         Hold::FailedJob(_) => "Clear the warning until the job fails again?",
@@ -70,17 +69,12 @@ pub(in crate::cli) fn question_for(hold: &Hold) -> Result<&'static str, Failure>
         Hold::Change(held) => match held.kind {
             HoldKind::Removal(_) => "Remove them?",
             HoldKind::LocalAccount => "Create it locally?",
-            HoldKind::Upgrade(_) => "Make these changes?",
-            HoldKind::UpgradeWithError(_) => {
-                return Err(Failure::new(Exit::Graph, format!("{} {}", held.name(), held.reason())));
-            }
         },
-    })
+    }
 }
 
 fn accept(host: &OperatedHost, hold: &Hold, yes: bool) -> Result<(), Failure> {
-    let question = question_for(hold)?;
     hold.record(host.name()).lines().into_iter().try_for_each(print_line)?;
-    confirm(question, yes)?;
+    confirm(question_for(hold), yes)?;
     hold.accept(host, &operator_name())
 }

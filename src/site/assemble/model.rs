@@ -42,7 +42,7 @@ pub(super) struct ResourceNote {
     pub(super) has_only_known_secrets: bool,
     /// Another resource has its name, or describes the same thing.
     pub(super) has_duplicate: bool,
-    /// A value, or consent to an upgrade. Unless it is incomplete, its parameters are those of its last version.
+    /// A value. Unless it is incomplete, its parameters are those of its last version.
     pub(super) waits_for: Option<Deferral>,
 }
 

@@ -1,6 +1,6 @@
 //! The part of a graph that `--only` and `--except` choose.
 //!
-//! The assembled graph stays whole, so purges, exports, upgrade holds and the index know all resources. Only the engine
+//! The assembled graph stays whole, so purges, exports and the index know all resources. Only the engine
 //! and the plan get the part.
 
 mod left_out;

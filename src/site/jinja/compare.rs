@@ -7,7 +7,6 @@ use minijinja::value::ValueKind;
 use minijinja::{Environment, Error, ErrorKind, State, Value};
 
 use super::data::{DataType, invalid, scalar_text};
-use super::limits::has_earlier_rules;
 use super::trace::check_limits;
 use super::words;
 
@@ -158,7 +157,7 @@ pub(super) fn compare_versions(left: &Value, right: &Value, operator: &str, sche
         let runs = words.flat_map(|word| word.chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()));
         let mut parts: Vec<_> =
             runs.map(String::from_utf8_lossy).map(|run| run.parse().map_err(|_| run.into_owned())).collect();
-        if scheme != "loose" && !has_earlier_rules() {
+        if scheme != "loose" {
             if !text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
                 return Err(invalid(format!(
                     "a {scheme} version can have only digits and dots here: cut off the rest with |regex_search('^[0-9.]+')"

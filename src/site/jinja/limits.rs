@@ -16,18 +16,6 @@ const STACK_BYTES: usize = 96 << 20;
 /// How much of it a comparison or a print of lists that contain each other may use.
 const NESTED_VALUE_STACK_BYTES: usize = STACK_BYTES / 4;
 
-/// The rules by which values, templates and `hosts` are read.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum LanguageRules {
-    /// Those of docs/reference/authoring.md.
-    #[default]
-    Current,
-    /// Those of the third release: the current ones, but the newline after `{% raw %}` is dropped.
-    TrimmedRaw,
-    /// Those of the releases with format version 2. An upgraded agent compares the results of both.
-    Earlier,
-}
-
 /// The CPU time that this thread may still use.
 #[derive(Clone, Copy)]
 struct CpuBudget {
@@ -59,7 +47,6 @@ fn thread_cpu_time() -> Duration {
 
 #[derive(Clone, Copy)]
 struct ThreadLimits {
-    rules: LanguageRules,
     cpu: CpuBudget,
     stack_start: usize,
 }
@@ -77,24 +64,16 @@ fn stack_position() -> usize {
 ///
 /// # Errors
 /// The thread cannot be started.
-pub(crate) fn run_bounded<T: Send>(rules: LanguageRules, expand: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+pub(crate) fn run_bounded<T: Send>(expand: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     std::thread::scope(|scope| {
         let thread =
             std::thread::Builder::new().name("expand".into()).stack_size(STACK_BYTES).spawn_scoped(scope, || {
                 let cpu = CpuBudget::starting_now(EXPANSION_TIME_MAX);
-                LIMITS.set(Some(ThreadLimits { rules, cpu, stack_start: stack_position() }));
+                LIMITS.set(Some(ThreadLimits { cpu, stack_start: stack_position() }));
                 expand()
             })?;
         Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
-}
-
-pub(crate) fn has_earlier_rules() -> bool {
-    LIMITS.get().is_some_and(|limits| limits.rules == LanguageRules::Earlier)
-}
-
-pub(super) fn trims_raw_blocks() -> bool {
-    LIMITS.get().is_some_and(|limits| limits.rules != LanguageRules::Current)
 }
 
 pub(crate) fn is_out_of_cpu_time() -> bool {

@@ -1,6 +1,5 @@
 //! The filters that rewritten sources use in place of operators. Their names begin with `__`.
 
-use super::limits::has_earlier_rules;
 use minijinja::value::{Tuple, ValueKind};
 use minijinja::{Error, ErrorKind, State, Value};
 
@@ -20,11 +19,7 @@ pub(super) const OPERATOR_FILTERS: &[(&str, Filter)] = &[
     ("__compare", compare_chain),
     ("__or_null", |_, value, _| {
         let is_null = with_trace(|trace| Some(trace.failed_lookup.as_ref()?.not_given.as_ref()?.is_null));
-        Ok(if value.is_undefined() && is_null == Some(true) && !has_earlier_rules() {
-            ().into()
-        } else {
-            value.clone()
-        })
+        Ok(if value.is_undefined() && is_null == Some(true) { ().into() } else { value.clone() })
     }),
     // The argument is `omit`, which is undefined unless the site has a value of that name.
     ("__is_omit", |_, value, args| Ok(args.first().is_some_and(|omit| omit == value).into())),

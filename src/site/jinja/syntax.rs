@@ -7,8 +7,6 @@ use minijinja::machinery::{self, Token};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{Error, ErrorKind};
 
-use super::limits::{has_earlier_rules, trims_raw_blocks};
-
 /// Most operators in one expression. The library recurses once for each.
 const OPERATORS_MAX: usize = 300;
 /// Most `elif` of an `if` and of those around it. The library recurses once for each.
@@ -33,10 +31,11 @@ fn syntax_error(message: String) -> Error {
 
 impl<'s> SourceBody<'s> {
     pub(super) fn new(source: &'s str, is_expression: bool) -> Result<Self, Error> {
-        let has_header = source.starts_with(HEADER) && !is_expression && !has_earlier_rules();
+        let has_header = source.starts_with(HEADER) && !is_expression;
         let header = source.split_inclusive('\n').next().filter(|_| has_header).unwrap_or_default();
         let mut delimiters = ["{%", "%}", "{{", "}}", "{#", "#}"].map(str::to_owned);
-        let (mut trims, mut strips) = (true, has_earlier_rules().then_some(true));
+        let mut trims = true;
+        let mut strips = None;
         for setting in header.trim_start_matches(HEADER).split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let (name, value) = setting.split_once(':').unwrap_or((setting, ""));
             let (name, value) = (name.trim(), value.trim().trim_matches(['"', '\'']));
@@ -95,7 +94,7 @@ impl<'s> SourceBody<'s> {
             let is_stripped = text.is_empty() && next_tag.is_some_and(|tag| tag.starts_with('-'));
             (tag.trim_end_matches(['-', '+']).ends_with(open) && !is_stripped).then_some(before.len())
         };
-        end_of_raw_tag().filter(|_| !trims_raw_blocks()).unwrap_or(text.start)
+        end_of_raw_tag().unwrap_or(text.start)
     }
 
     /// For each indented line with nothing but tags: where its indentation ends, and where it starts.

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use super::data::{Datum, fingerprint};
 use super::environment::new_environment;
 use super::errors::{FailedEvaluation, JinjaError, JinjaFailure, is_guarded, prepare};
-use super::limits::{has_earlier_rules, trims_raw_blocks};
 use super::rewrite::RewrittenSource;
 use super::scope::{ValueScope, is_function};
 use super::syntax;
@@ -78,7 +77,7 @@ impl TemplateSources {
         let template = (!file.is_missing).then(|| {
             Arc::new(match file.text() {
                 Ok(text) => TemplateFile {
-                    fingerprint: fingerprint((text.as_str(), has_earlier_rules(), trims_raw_blocks())),
+                    fingerprint: fingerprint(text.as_str()),
                     rewritten: prepare_template(text.as_str()).map_err(|error| *error),
                     text,
                 },
@@ -141,7 +140,7 @@ impl TemplateFile {
     /// not added to one that the result has already.
     fn with_last_newlines(&self, mut text: String) -> String {
         let newlines = |text: &str| text.len() - text.trim_end_matches('\n').len();
-        if text.is_empty() || has_earlier_rules() {
+        if text.is_empty() {
             return text;
         }
         if self.rewritten.as_ref().is_ok_and(|rewritten| rewritten.prints_last_newline) {
@@ -175,12 +174,6 @@ impl TemplateSet {
             });
             environment
         })
-    }
-
-    /// Whether a template that has been read may have a `{% raw %}`.
-    pub(crate) fn has_raw_block(&self) -> bool {
-        let known = self.sources.known.lock();
-        known.values().flatten().any(|file| file.text.as_str().contains("endraw"))
     }
 
     /// The text of all templates that a result was made from.

@@ -7,7 +7,6 @@
 use minijinja::value::ValueKind;
 use minijinja::{State, Value};
 
-use super::limits::has_earlier_rules;
 use super::trace::{SourcePoint, with_trace};
 
 /// The value of a text that was written without quotes.
@@ -16,7 +15,7 @@ pub(crate) fn text_or_word(text: &str) -> Value {
 }
 
 pub(super) fn as_word(value: &Value) -> Option<&str> {
-    value.as_str().filter(|_| value.is_safe() && !has_earlier_rules())
+    value.as_str().filter(|_| value.is_safe())
 }
 
 /// The words that a boolean parameter takes.
@@ -79,9 +78,6 @@ pub(super) fn equals_boolean(state: &State<'_, '_>, value: &Value, boolean: bool
 }
 
 fn warn_of_text(state: &State<'_, '_>) {
-    if has_earlier_rules() {
-        return;
-    }
     with_trace(|trace| {
         let point = SourcePoint { source_name: state.name().to_owned(), offset: trace.condition_offset };
         if trace.doubtful_conditions.len() < mgmt_base::diagnostic::PROBLEMS_SHOWN_MAX

@@ -124,15 +124,41 @@ fn a_failed_job_warns_until_it_succeeds_or_is_confirmed() {
 }
 
 #[test]
-fn a_job_from_an_older_release_keeps_its_unit_until_it_changes() {
+fn rewriting_the_units_of_a_job_does_not_run_it() {
     needs!(MEDIUM, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
-    let job = |schedule: &str| format!("cron: [{{name: it, schedule: {schedule}, cmd: 'true'}}]");
-    host.expect_apply(&job("yearly"), 0, &[]);
-    host.sh(&format!("sed -i '/^EnvironmentFile/d; /^KillMode/d' {UNITS}/mgmt-it.service; systemctl daemon-reload"));
-    host.expect_apply(&job("yearly"), 0, &["1 ok"]);
-    host.expect_apply(&job("monthly"), 0, &["1 changed"]);
-    assert_eq!(host.sh("systemctl show -P KillMode mgmt-it"), "process\n");
+    let jobs = |time: &str, accuracy: u32| {
+        let job = |name: &str| format!("name: {name}, cmd: 'echo {name} >>/srv/runs'");
+        let daily = format!("schedule: '*-*-* {}', accuracy: {accuracy}", time.trim());
+        let (plain, persistent, boot) = (job("plain"), job("persistent"), job("boot"));
+        format!(
+            "cron: [{{{plain}, {daily}}}, {{{persistent}, {daily}, persistent: true}}, {{{boot}, schedule: '@reboot'}}]"
+        )
+    };
+    let apply_without_run = |resources: &str, changed: &str| {
+        host.expect_apply(resources, 0, &[changed]);
+        // A timer that counts a run as missed elapses within its accuracy.
+        assert_eq!(host.sh("sleep 3; sort /srv/runs | xargs"), "persistent plain\n", "{resources}");
+        assert_eq!(
+            host.sh("systemctl is-active mgmt-plain.timer; systemctl is-enabled mgmt-plain.timer"),
+            "active\nenabled\n"
+        );
+    };
+    // One time of day passes after the timers have started, however slow the machine is.
+    host.expect_apply(&jobs("*:*:00/2", 1).replace("/srv/runs", "/srv/first-runs"), 0, &[]);
+    host.wait_for("sort -u /srv/first-runs | xargs", "persistent plain");
+    let passed = host.sh("sleep 1; systemctl stop 'mgmt-p*.timer'; sleep 1; date +%T; sleep 1");
+    host.write("/srv/runs", "persistent\nplain\n");
+    apply_without_run(&jobs(&passed, 1), "3 changed");
+
+    let passed = host.sh("date +%T; sleep 1");
+    apply_without_run(&jobs(&passed, 1), "2 changed");
+    apply_without_run(&jobs(&passed, 2), "2 changed");
+
+    // As mgmt 0.3.0 wrote them.
+    host.sh(&format!("sed -i '/^EnvironmentFile/d; /^KillMode/d' {UNITS}/mgmt-*.service; systemctl daemon-reload"));
+    apply_without_run(&jobs(&passed, 2), "3 changed");
+    assert_eq!(host.sh("systemctl show -P KillMode mgmt-plain"), "process\n");
 }
 
 #[test]

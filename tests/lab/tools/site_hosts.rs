@@ -106,11 +106,6 @@ impl SystemdHost {
         output
     }
 
-    /// Makes the state look as if 0.2.0 had run the last graph.
-    pub(crate) fn pretend_upgrade_from_0_2(&self) {
-        self.sh(r#"find /var/lib/mgmt -name resources -exec sed -i 's/"kind_rules":[0-9]*/"kind_rules":1/' {} +"#);
-    }
-
     /// Starts `mgmt run` as the unit `agent`.
     pub(crate) fn start_agent(&self, arguments: &str) {
         self.sh(&format!(

@@ -7,7 +7,6 @@ use mgmt_engine::reason::Reason;
 fn linked_word(reason: Reason) -> String {
     let link = match reason {
         Reason::UnknownKey => "](legacy-format.md#unknown-keys)",
-        Reason::UpgradeHold => "](../upgrades.md#resources-that-are-held)",
         Reason::Value => "](authoring.md#waiting-for-unavailable-values)",
         Reason::Secret => "](secrets.md)",
         Reason::Window | Reason::Period | Reason::Semaphore | Reason::ClusterSemaphore => {

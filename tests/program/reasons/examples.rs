@@ -12,7 +12,7 @@ use mgmt_engine::{Id, Vertex};
 use mgmt_host::HostServices;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_site::assemble::{self, AssembleOptions, EarlierRules, GraphSite, KnownExports, shipped_kinds};
+use mgmt_site::assemble::{self, AssembleOptions, GraphSite, KnownExports, shipped_kinds};
 use mgmt_testkit::directory::ProgramDirectory;
 use serde_json::{Value, json};
 
@@ -71,7 +71,6 @@ pub(super) fn assemble_one(
     options.hostname = "web1".to_owned();
     options.site.facts.host_key = Some(directory.path("no-key"));
     let mut site = GraphSite::open(&directory.path("graph.yaml"));
-    site.earlier_rules = EarlierRules::Hold;
     let mut assembled = assemble::assemble(&mut site, &options, &KnownExports::default(), KINDS, host);
     match assembled.graph.as_ref().map(|graph| graph.vertices()) {
         Some([vertex]) => (vertex.clone(), assembled.relations.remove(0)),
@@ -109,8 +108,6 @@ impl Example {
     pub(super) fn is_subject_to(&self, reason: Reason) -> bool {
         let is_in = |list: &str| list.split(' ').any(|word| word == self.info.name || word == self.id.to_string());
         match reason {
-            // What a host announces stays as it was.
-            Reason::UpgradeHold => !is_in("kv"),
             Reason::Value => !self.info.traits.foreign_fields.is_empty(),
             // It has parameters for these, and refuses them in `meta`.
             Reason::Window | Reason::Period | Reason::ClusterSemaphore => !is_in("reboot"),

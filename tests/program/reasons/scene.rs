@@ -111,8 +111,6 @@ impl Scene {
                 item["name"] = json!(*self.assemble(example, None, host).id.name);
                 (graph["graph"], item["noop"]) = (json!("first-format"), json!(true));
             }
-            // Earlier releases took an empty list for all hosts.
-            Some(Reason::UpgradeHold) => item["hosts"] = json!([]),
             Some(Reason::Value) => {
                 graph["collect"] = json!([{"key": "late", "as": "late"}]);
                 item[example.info.traits.foreign_fields[0]] = json!("{{ late }}");
@@ -237,12 +235,7 @@ impl Scene {
     fn end_for(&self, example: &Example, chain: &mut Chain) {
         let plain = || self.assemble(example, None, &host_on(&self.site, "machine"));
         match self.reason {
-            Reason::UnknownKey
-            | Reason::UpgradeHold
-            | Reason::Value
-            | Reason::Secret
-            | Reason::HostFile
-            | Reason::Noop => {
+            Reason::UnknownKey | Reason::Value | Reason::Secret | Reason::HostFile | Reason::Noop => {
                 chain.load(plain(), &BTreeSet::new());
             }
             Reason::Window | Reason::AgentRestart => chain.restart(plain(), self.runtime.handle()),

@@ -96,9 +96,8 @@ impl RemovalGuard {
 
     /// Stores a held removal, and returns what its resource shows.
     pub fn hold(&self, removal: &HeldChange) -> Deferral {
-        let name = removal.name();
         let reason = removal.reason();
-        let quoted = crate::shell::quoted(&name);
+        let quoted = crate::shell::quoted(&removal.resource);
         Deferral::new(
             Reason::Removals,
             match self.record_held(removal) {
@@ -113,18 +112,13 @@ impl RemovalGuard {
     /// # Errors
     /// It cannot be written.
     pub fn record_held(&self, held: &HeldChange) -> io::Result<()> {
-        Ok(HeldChange::file(self.path(held.name(), "held")).save_if_changed(held)?)
+        Ok(HeldChange::file(self.path(&held.resource, "held")).save_if_changed(held)?)
     }
 
     /// Forgets the held or accepted removal of a resource.
     pub fn release(&self, resource: &str) {
         self.remove(resource, "held");
         self.remove(resource, "accepted");
-    }
-
-    /// Forgets that something is held. Consent to it stays.
-    pub fn withdraw(&self, resource: &str) {
-        self.remove(resource, "held");
     }
 
     fn remove(&self, resource: &str, ending: &str) {
@@ -141,8 +135,20 @@ impl RemovalGuard {
     /// # Errors
     /// They cannot be read.
     pub fn held(&self) -> io::Result<Vec<HeldChange>> {
+        self.records("held")
+    }
+
+    /// All changes that an operator has accepted, and that are not done yet.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn all_accepted(&self) -> io::Result<Vec<HeldChange>> {
+        self.records("accepted")
+    }
+
+    fn records(&self, ending: &str) -> io::Result<Vec<HeldChange>> {
         let paths = paths_in(&self.directory)?;
-        let records = paths.iter().filter(|path| path.extension().is_some_and(|ending| ending == "held"));
+        let records = paths.iter().filter(|path| path.extension().is_some_and(|extension| extension == ending));
         Ok(records.filter_map(|path| HeldChange::file(path.clone()).load().transpose()).collect::<Result<_, _>>()?)
     }
 
@@ -159,7 +165,7 @@ impl RemovalGuard {
     /// # Errors
     /// The consent cannot be written.
     pub fn accept(&self, removal: &HeldChange) -> io::Result<()> {
-        Ok(HeldChange::file(self.path(removal.name(), "accepted")).save(removal)?)
+        Ok(HeldChange::file(self.path(&removal.resource, "accepted")).save(removal)?)
     }
 
     /// Whether the source of this directory had files at the last check that was not held.

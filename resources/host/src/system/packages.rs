@@ -142,19 +142,6 @@ impl Packages {
         forecasts.of(member).unwrap_or(Ok(Vec::new()))
     }
 
-    /// Whether dnf can only make this change by installing a sole provider, or by removing conflicting packages.
-    ///
-    /// # Errors
-    /// The package lists cannot be read.
-    pub async fn needs_substitution(&self, provider: Provider, member: &PackageChange) -> Result<bool, Fault> {
-        match &*self.active_provider(provider).backend {
-            PackageBackend::Dnf(dnf) if member.action() == change::PackageAction::Install => {
-                dnf.needs_substitution(member).await
-            }
-            _ => Ok(false),
-        }
-    }
-
     /// Awaits the reading of a package file. A transaction with other files waits for it.
     pub async fn read_file<T>(&self, reading: impl Future<Output = T>) -> T {
         let _underway = self.queue.files.add();

@@ -50,8 +50,6 @@ impl fmt::Debug for Invocation {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallMode {
     Check,
-    /// As releases up to 0.1.0 checked: with writable files, and with a null for each omitted argument.
-    EarlierCheck,
     Change,
 }
 
@@ -89,36 +87,30 @@ impl Invocation {
     }
 
     async fn call(&self, turn: &mut CallTurn, mode: CallMode, stop: &StopSignal) -> Result<CallOutcome, Fault> {
-        let check = mode != CallMode::Change;
-        let earlier_args = (mode == CallMode::EarlierCheck).then(|| self.args.replace(&format!("{OMITTED:?}"), "null"));
+        let check = mode == CallMode::Check;
         let call = ModuleCall {
             module: &self.module,
-            args: earlier_args.as_ref().unwrap_or(&self.args),
+            args: &self.args,
             env: &self.env,
             user: self.user.as_deref(),
             check,
-            read_only: self.read_only && mode == CallMode::Check,
+            read_only: self.read_only && check,
             omitted: OMITTED,
             time_max: self.timeout.unwrap_or(if check { CHECK_TIME_MAX } else { CHANGE_TIME_MAX }),
         };
         call.run(turn, &self.installation().await?, stop).await
     }
 
-    pub(super) async fn check(
-        &self,
-        turn: &mut CallTurn,
-        mode: CallMode,
-        stop: &StopSignal,
-    ) -> Result<CheckAnswer, Fault> {
-        let outcome = self.call(turn, mode, stop).await?;
+    pub(super) async fn check(&self, turn: &mut CallTurn, stop: &StopSignal) -> Result<CheckAnswer, Fault> {
+        let outcome = self.call(turn, CallMode::Check, stop).await?;
         let has_failed = match outcome {
-            CallOutcome::NeedsWriting(_) if self.read_only && mode == CallMode::Check => {
+            CallOutcome::NeedsWriting(_) if self.read_only => {
                 return Ok(CheckAnswer::NeedsWriting);
             }
             CallOutcome::NeedsWriting(_) | CallOutcome::Failed(_) => true,
             _ => false,
         };
-        match result_of(&self.module, mode, outcome) {
+        match result_of(&self.module, CallMode::Check, outcome) {
             Ok(result) if result.changed => Ok(CheckAnswer::Differs(result)),
             Ok(_) => Ok(CheckAnswer::Converged),
             Err(fault) if has_failed => Ok(CheckAnswer::Fails(fault)),

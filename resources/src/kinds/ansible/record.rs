@@ -13,8 +13,6 @@ const KIND: &str = "ansible";
 pub(super) enum RealCall {
     /// None has succeeded since the resource was declared in this way.
     Due,
-    /// An earlier release has run the declaration, which counts as a call.
-    Inherited,
     Done,
     /// Check mode has not called the host right even then, so its "changed" proves nothing.
     Unconfirmed,
@@ -25,8 +23,6 @@ pub(super) struct CallRecord {
     pub(super) name: String,
     /// That of the invocation.
     pub(super) call_digest: String,
-    /// That of all parameters.
-    pub(super) declaration_digest: String,
     pub(super) host: HostRef,
 }
 
@@ -41,9 +37,7 @@ impl CallRecord {
     pub(super) fn load(&self) -> Result<RealCall, Fault> {
         let fault = |error| Fault::new(format!("cannot read the record of the module's last run: {error}")).untouched();
         let Some(bytes) = self.host.saved_state.get(KIND, &self.name).map_err(fault)? else {
-            let has_run =
-                self.host.safety.inherited.has_run(&format!("{KIND}[{}]", self.name), &self.declaration_digest);
-            return Ok(if has_run { RealCall::Inherited } else { RealCall::Due });
+            return Ok(RealCall::Due);
         };
         let (digest, call): (String, RealCall) = serde_json::from_slice(&bytes).map_err(|error| fault(error.into()))?;
         Ok(if digest == self.call_digest { call } else { RealCall::Due })

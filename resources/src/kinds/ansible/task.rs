@@ -11,19 +11,18 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FaultEffect,
-    FixedIn, PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::watches::polls;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::invocation::{ACTION_REMEDY, CallMode, CheckAnswer, Invocation, differences_text};
+use super::invocation::{ACTION_REMEDY, CheckAnswer, Invocation, differences_text};
 use super::modules::overstates_changes;
 use super::paths::{PathVersions, planned_change};
 use super::record::{CallRecord, RealCall};
 use super::resident::CallTurn;
-use crate::kind::OMITTED;
 
 /// The calls in one repair of a module that is known to settle. Another program may write between a call and its check.
 const ATTEMPTS_MAX: usize = 3;
@@ -70,7 +69,6 @@ pub(super) struct ModuleDrift {
     change: Option<ContentChange>,
     effects: Vec<(PathBuf, PlannedEffect)>,
     overlap: PackageOverlap,
-    by_fixed_rule: bool,
 }
 
 impl fmt::Display for ModuleDrift {
@@ -80,10 +78,6 @@ impl fmt::Display for ModuleDrift {
 }
 
 impl Drift for ModuleDrift {
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.by_fixed_rule.then_some(FixedIn::V0_2)
-    }
-
     fn content_change(&self) -> Option<ContentChange> {
         self.change.clone()
     }
@@ -142,7 +136,7 @@ impl Resource for AnsibleTask {
         };
         self.history.0.lock().planned_fault =
             result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
-        let (answer, by_fixed_rule) = match (result, earlier_change) {
+        let answer = match (result, earlier_change) {
             (Err(fault), Some(resource)) if fault.is_missing() => return unknown(resource),
             (result, _) => result?,
         };
@@ -153,10 +147,7 @@ impl Resource for AnsibleTask {
         let doubt = match answer {
             CheckAnswer::Differs(result) if call != RealCall::Unconfirmed => {
                 let text = format!("{module} reports a difference{}", differences_text(&result));
-                return Ok(CheckResult::Drifted(ModuleDrift {
-                    by_fixed_rule,
-                    ..self.drift(text, result.contents).await?
-                }));
+                return Ok(CheckResult::Drifted(self.drift(text, result.contents).await?));
             }
             CheckAnswer::Differs(_) => "its check mode reports a change even when there is none".to_owned(),
             CheckAnswer::NeedsWriting => "its check mode needs to write, which `read_only: false` allows".to_owned(),
@@ -195,7 +186,7 @@ impl Resource for AnsibleTask {
                 applied = Applied::changed(format!("ran {module}{}", differences_text(&result)));
             }
             let versions = self.path_versions().await?;
-            let call = match self.check_module(&mut turn, CallMode::Check, &context.stop).await? {
+            let call = match self.check_module(&mut turn, &context.stop).await? {
                 CheckAnswer::Converged => RealCall::Done,
                 CheckAnswer::Differs(_) if result.changed && !is_overstated => continue,
                 CheckAnswer::Differs(_) | CheckAnswer::NeedsWriting => RealCall::Unconfirmed,
@@ -235,29 +226,17 @@ impl AnsibleTask {
         Fault::new(message).with_effect(FaultEffect::Futile)
     }
 
-    async fn check_module(&self, turn: &mut CallTurn, mode: CallMode, stop: &StopSignal) -> Result<CheckAnswer, Fault> {
-        let answer = self.invocation.check(turn, mode, stop).await?;
+    async fn check_module(&self, turn: &mut CallTurn, stop: &StopSignal) -> Result<CheckAnswer, Fault> {
+        let answer = self.invocation.check(turn, stop).await?;
         self.history.0.lock().has_settled |= matches!(answer, CheckAnswer::Converged);
         Ok(answer)
     }
 
-    /// The answer of check mode, and whether an earlier release called the difference right.
-    async fn ask_module(&self, call: RealCall) -> Result<(CheckAnswer, bool), Fault> {
-        let (mut turn, stop) = (CallTurn::default(), StopSignal::never());
-        let mut answer = self.check_module(&mut turn, CallMode::Check, &stop).await?;
-        // An upgrade alone must not lead to a call.
-        if call == RealCall::Inherited && !matches!(answer, CheckAnswer::Converged) {
-            let earlier = self.check_module(&mut turn, CallMode::EarlierCheck, &stop).await;
-            if matches!(answer, CheckAnswer::Differs(_)) && self.invocation.args.contains(OMITTED) {
-                // A null that made the module fail has kept it from running, too.
-                return Ok((answer, !matches!(earlier, Ok(CheckAnswer::Differs(_)))));
-            }
-            answer = earlier?;
-        }
-        match answer {
+    async fn ask_module(&self, call: RealCall) -> Result<CheckAnswer, Fault> {
+        match self.check_module(&mut CallTurn::default(), &StopSignal::never()).await? {
             // The first call may fetch what check mode lacks, as `apt` does with its lists. An edit of a file does not.
             CheckAnswer::Fails(fault) if call != RealCall::Due || self.invocation.paths.are_complete() => Err(fault),
-            answer => Ok((answer, false)),
+            answer => Ok(answer),
         }
     }
 
@@ -276,7 +255,7 @@ impl AnsibleTask {
             });
             let creates = paths.written.iter().any(|path| !path.exists());
             let overlap = if creates { PackageOverlap::Creates } else { PackageOverlap::ChangesOptional };
-            ModuleDrift { text, change, effects: paths.effects(), overlap, by_fixed_rule: false }
+            ModuleDrift { text, change, effects: paths.effects(), overlap }
         })
         .await
     }

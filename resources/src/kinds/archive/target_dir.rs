@@ -200,7 +200,7 @@ impl<'a> StagingDir<'a> {
     /// Moves the tree to the path. An old tree with files is then in the staging directory.
     pub(super) fn swap_into_place(mut self, old: &TargetState) -> Result<(), Fault> {
         let TargetDir { entry, path } = self.target;
-        // This only renews its change time, by which mgmt 0.3.0 finds foreign files after a downgrade.
+        // This only renews its change time, by which foreign files are found if the manifest is lost.
         chownat(&self.directory, MARKER_FILE, None, None, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|error| Fault::path("write", &path.join(MARKER_FILE), error))?;
         let (parent, staging) = (entry.directory(), self.target.staging_name());

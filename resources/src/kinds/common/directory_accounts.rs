@@ -28,11 +28,11 @@ pub(in crate::kinds) fn wait_for_directory<D>(
     }
     let (Some(account), Some(guard)) = (known.first(), &host.safety.removals) else { return Ok(None) };
     let held = HeldChange {
-        subject: owner.resource.clone(),
+        resource: owner.resource.clone(),
         kind: HoldKind::LocalAccount,
         items: known.iter().cloned().collect(),
     };
-    if held.items.is_subset(&guard.accepted(&held.subject)) {
+    if held.items.is_subset(&guard.accepted(&held.resource)) {
         return Ok(None);
     }
     let is_run = context.purpose == Purpose::Converge;
@@ -42,7 +42,7 @@ pub(in crate::kinds) fn wait_for_directory<D>(
     }
     let remedy = format!(
         "Check that the directory answers. To create a local account instead: mgmt confirm {}",
-        shell::quoted(&held.subject)
+        shell::quoted(&held.resource)
     );
     if host.single_run || !is_run {
         return Err(Fault::new(format!("{account} was in a directory service, and is not found now. {remedy}")));

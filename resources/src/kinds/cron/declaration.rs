@@ -235,7 +235,6 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     };
     let (timer_path, timer) = file("timer", units::timer_text)?;
     let (service_path, service) = file("service", units::service_text)?;
-    let (_, legacy_service) = file("service", units::legacy_service_text)?;
     let object =
         ManagedObject::new(format!("the timer {stem}.timer"), Evidence::Exists(timer_path.clone()), PruneRule::Always);
     let object = object.removed_by(Declaration::absent(INFO.name, context.original_name, params, &[]));
@@ -243,16 +242,7 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     let host = HostRef(Arc::clone(context.host));
     relations.objects = [object.unwanted_if(!wanted)].into();
     let resource = format!("{}[{}]", INFO.name, context.name);
-    let cron = Cron {
-        resource,
-        stem,
-        job,
-        timer,
-        service,
-        legacy_service,
-        host,
-        schedule_validated: ScheduleValidated::default(),
-    };
+    let cron = Cron { resource, stem, job, timer, service, host, schedule_validated: ScheduleValidated::default() };
     Ok(BuiltResource { resource: Arc::new(cron), relations, warnings })
 }
 

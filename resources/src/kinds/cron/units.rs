@@ -35,11 +35,6 @@ pub(super) fn unit_stem(name: &str) -> Result<String, String> {
 
 /// The text of the service unit. Like cron, it reads /etc/environment, and leaves background processes running.
 pub(super) fn service_text(name: &str, job: &CronJob) -> String {
-    legacy_service_text(name, job) + "EnvironmentFile=-/etc/environment\nKillMode=process\n"
-}
-
-/// The text of the service unit as 0.3.0 wrote it. Do not change it: existing units are recognized by it.
-pub(super) fn legacy_service_text(name: &str, job: &CronJob) -> String {
     let mut text = header_text(name);
     if job.schedule == Schedule::Boot {
         // As cron itself: home directories and users of the network are there.
@@ -55,6 +50,7 @@ pub(super) fn legacy_service_text(name: &str, job: &CronJob) -> String {
     });
     let script = format!("{SHELL_PREAMBLE}{input}{shell_text}");
     push_setting(&mut text, "ExecStart", &format!("/bin/sh -c {}", quote_argument(&script)));
+    text.push_str("EnvironmentFile=-/etc/environment\nKillMode=process\n");
     text
 }
 
@@ -128,11 +124,12 @@ mod tests {
         let job = job("echo \"$HOME\" 100% \\ ; date\ntrue\u{1}");
         let preamble = r#"export HOME=\"$${HOME:-/}\"; cd \"$$HOME\" 2>/dev/null || cd /\n"#;
         assert_eq!(
-            legacy_service_text("x", &job),
+            service_text("x", &job),
             format!(
                 "# Made by mgmt for cron[x]: changes are undone.\n[Unit]\nDescription=cron[x]\n\n[Service]\n\
                  Type=oneshot\nUser=backup\nEnvironment=SHELL=/bin/sh\nExecStart=/bin/sh -c \"{preamble}echo \
-                 \\\"$$HOME\\\" 100%% \\\\ ; date\\ntrue\\x01\"\n"
+                 \\\"$$HOME\\\" 100%% \\\\ ; date\\ntrue\\x01\"\n\
+                 EnvironmentFile=-/etc/environment\nKillMode=process\n"
             )
         );
         assert_eq!(
@@ -147,10 +144,10 @@ mod tests {
     fn a_job_at_boot_and_its_input() {
         let command = CronCommand { shell_text: "cat".into(), input: Some("a\nb".into()) };
         let job = CronJob { schedule: Schedule::Boot, command, user: None, ..job("") };
-        let service = legacy_service_text("x", &job);
+        let service = service_text("x", &job);
         assert!(service.contains("\nAfter=remote-fs.target") && service.contains("\nUser=root\n"), "{service}");
         let input = r"exec <<'END_OF_MGMT_INPUT'\na\nb\nEND_OF_MGMT_INPUT\ncat";
-        assert!(service.ends_with(&format!("{input}\"\n")), "{service}");
+        assert!(service.contains(&format!("{input}\"\n")), "{service}");
         assert!(timer_text("x", &job).contains("[Timer]\nOnBootSec=0\n"));
     }
 

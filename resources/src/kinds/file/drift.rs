@@ -15,7 +15,7 @@ use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
 use mgmt_engine::resource::{
-    ContentChange, Drift, DriftParts, FixedIn, PackageOverlap, PlannedEffect, Removals, RepairTarget, WrittenFile,
+    ContentChange, Drift, DriftParts, PackageOverlap, PlannedEffect, Removals, RepairTarget, WrittenFile,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::Accounts;
@@ -376,11 +376,6 @@ impl Drift for FileDrift {
         } else {
             DriftParts::default()
         }
-    }
-
-    fn fixed_in(&self) -> Option<FixedIn> {
-        (self.repair == FileRepair::Members && self.steps.iter().all(|step| step.only_closes_copy))
-            .then_some(FixedIn::V0_3)
     }
 
     fn changed_paths(&self) -> Option<Vec<PathBuf>> {

@@ -28,8 +28,8 @@ use mgmt_host::system::paths::remote_mounts;
 use tokio::sync::{Mutex, MutexGuard};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, FixedIn, PackageOverlap, Purpose,
-    RepairTarget, Resource as _, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, PackageOverlap, Purpose, RepairTarget,
+    Resource as _, ResourceWatch, Signal,
 };
 
 use crate::kind::BuildContext;
@@ -86,11 +86,6 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
 
     /// The lines that matter to it. `None`: all.
     fn scope(&self) -> Option<&dyn PartScope> {
-        None
-    }
-
-    /// For contents that need a new version: see [`resource::Drift::fixed_in`].
-    fn fixed_in(&self, _before: &[u8]) -> Option<FixedIn> {
         None
     }
 
@@ -154,7 +149,6 @@ pub(crate) struct PartDrift {
     file_drift: FileDrift,
     difference: Option<&'static str>,
     overlap: PackageOverlap,
-    fixed_in: Option<FixedIn>,
 }
 
 impl fmt::Display for PartDrift {
@@ -187,10 +181,6 @@ impl resource::Drift for PartDrift {
 
     fn edited_file(&self) -> Option<&Path> {
         Some(&self.file_drift.desired.path)
-    }
-
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.fixed_in
     }
 }
 
@@ -300,7 +290,6 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 file_drift: FileDrift::sync_pending(&self.file.desired),
                 difference: None,
                 overlap: PackageOverlap::None,
-                fixed_in: None,
             };
             return Ok(if unsynced { CheckResult::Drifted(sync_drift()) } else { CheckResult::Converged });
         };
@@ -312,7 +301,6 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 true if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
                 true => PackageOverlap::ChangesRequired,
             },
-            fixed_in: before.as_ref().and_then(|before| self.edit.fixed_in(before)),
         }))
     }
 

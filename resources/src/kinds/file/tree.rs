@@ -46,7 +46,7 @@ pub(super) struct TreeStep {
     pub(super) action: TreeAction,
     /// Whether the present entry has to be removed first.
     pub(super) remove_first: bool,
-    /// Whether it only removes the write access that a copy got from a world-writable source. 0.2.0 ignored that.
+    /// Whether it only removes the write access that a copy got from a world-writable source.
     pub(super) only_closes_copy: bool,
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use mgmt_engine::resource::{Fault, FixedIn};
+use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
@@ -157,24 +157,6 @@ impl FileEdit for PartEdit {
                 }
             }
         })
-    }
-
-    /// 0.3.0 searched from `below` to the end of the file, and all of a file without that line. 0.2.0 also accepted a
-    /// line without `starts` or `match` above `below`.
-    fn fixed_in(&self, before: &[u8]) -> Option<FixedIn> {
-        let (ManagedPart::Line { line, versions }, InsertPosition::Below(anchor)) = (&self.part, &self.position) else {
-            return None;
-        };
-        let is_ok_from = |start: &dyn Fn(&TextLines<'_>) -> usize| {
-            let edit = |lines: &mut TextLines<'_>| {
-                self.edit_line(lines, start(lines)..lines.count(), line.as_deref(), versions.as_ref())
-            };
-            edit_text(Some(before), self.absent, self.create, edit) == Ok(None)
-        };
-        if is_ok_from(&|lines| self.find_place(lines, anchor).map_or(0, |number| number + 1)) {
-            return Some(FixedIn::V0_4);
-        }
-        (versions.is_none() && is_ok_from(&|_| 0)).then_some(FixedIn::V0_3)
     }
 
     fn has_anchor(&self) -> bool {

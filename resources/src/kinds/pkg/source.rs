@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FixedIn,
-    PlannedEffect, PlannedEffects, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, PlannedEffect,
+    PlannedEffects, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;
@@ -188,7 +188,6 @@ struct SourceDrift {
     change: Option<ContentChange>,
     /// Whether the repair has to read the source, even if it has done so before.
     needs_dry_run: bool,
-    by_fixed_rule: bool,
 }
 
 /// The contents of the files, once the tool has accepted them.
@@ -205,10 +204,6 @@ impl fmt::Display for SourceDrift {
 }
 
 impl Drift for SourceDrift {
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.by_fixed_rule.then_some(FixedIn::V0_2)
-    }
-
     fn content_change(&self) -> Option<ContentChange> {
         self.change.clone()
     }
@@ -273,10 +268,9 @@ fn text_file(text: Option<String>) -> WantedFile {
     text.map_or(WantedFile::Absent, |text| WantedFile::Contents(text.into_bytes()))
 }
 
-/// The places of the pin, each with its text.
+/// The places of the pin, each with its text. The former place stays empty.
 fn pin_files(source: &SourceDefinition, pin: Option<&ChosenPin>) -> Vec<(PathBuf, Option<String>)> {
-    let text = |is_early| pin.filter(|pin| pin.is_early == is_early).map(|pin| pin.text.clone());
-    source.pin_paths().into_iter().zip([false, true].map(text)).collect()
+    source.pin_paths().into_iter().zip([pin.map(|pin| pin.text.clone()), None]).collect()
 }
 
 /// The source, the pin and the edited files as one text, for a diff.
@@ -346,14 +340,6 @@ impl Resource for PkgSource {
         }
         for warning in sources.warnings.iter().filter(|_| matches!(context.cause, Cause::First | Cause::Reload)) {
             tracing::warn!("{}[{}]: {warning}", INFO.name, source.name);
-        }
-        if source.url.is_empty()
-            && !source.is_dnf()
-            && drift.differences.is_empty()
-            && !is_in_place
-            && self.verified()?.is_none()
-        {
-            drift.by_fixed_rule = true;
         }
         let key_writer = self.key_file().and_then(|path| planned.effect_on(path));
         if key_writer.is_none() {
@@ -427,13 +413,8 @@ async fn compare_pin(
     for (part, (path, text)) in ["pin", "earlier pin"].into_iter().zip(pin_files(&sources.source, pin.as_ref())) {
         drift.compare(part, path, &unread.take().unwrap_or_else(|| text_file(text)))?;
     }
-    if let Some(choice) =
-        choice.filter(|_| drift.differences.len() > known_count && pin.as_ref().is_none_or(|pin| !pin.is_early))
-    {
+    if let Some(choice) = choice.filter(|_| drift.differences.len() > known_count) {
         drift.differences.extend(choice.precedence());
-        if is_in_place && known_count == 0 && choice.is_as_in_earlier_releases() {
-            drift.by_fixed_rule = true;
-        }
     }
     Ok(pin)
 }
@@ -475,7 +456,6 @@ impl PkgSource {
                     effects: vec![(source.key_path(), PlannedEffect::File)],
                     change: None,
                     needs_dry_run: true,
-                    by_fixed_rule: true,
                 })));
             }
             Ok(_) => "Get the current key from the vendor".to_owned(),

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{ContentChange, Fault, FixedIn, Removals, ReportedOnly};
+use mgmt_engine::resource::{ContentChange, Fault, Removals, ReportedOnly};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{ABSENT, Comparison, ValueType};
@@ -20,15 +20,15 @@ const ERROR: &str = "!error";
 const WARNING: &str = "!warning";
 const WARNING_IF_DIFFERS: &str = "!warning_if_differs";
 /// The lines that say more about the thing, and decide nothing about its state.
-const REMARKS: [&str; 8] = [UNDO, LOSES, REMOVES, AMONG, DETAIL, NOTE, MENDED_RULE, MENDED_IN];
+const REMARKS: [&str; 6] = [UNDO, LOSES, REMOVES, AMONG, DETAIL, NOTE];
 const UNDO: &str = "!undo";
 const LOSES: &str = "!loses";
 const REMOVES: &str = "!removes";
 const AMONG: &str = "!among";
 const DETAIL: &str = "!detail";
 const NOTE: &str = "!note";
-const MENDED_RULE: &str = "!mended_rule";
-const MENDED_IN: &str = "!mended_in";
+/// They are ignored. A restore point of mgmt 0.4.0 has copies of scripts that print them.
+const RETIRED_REMARKS: [&str; 2] = ["!mended_rule", "!mended_in"];
 /// The start of the answer for one resource of a batch.
 const FRAME: &str = "!resource=";
 
@@ -95,7 +95,6 @@ pub struct Differences {
     /// What `set` destroys.
     pub(super) losses: Vec<String>,
     pub(super) removals: Option<Box<Removals>>,
-    pub(super) fixed_in: Option<FixedIn>,
     /// Whether the script has reported the thing as absent.
     pub(super) is_missing: bool,
     /// Warnings, which a thing without a difference may have too.
@@ -191,7 +190,7 @@ impl Answer {
             };
             if name == AMONG && value.parse::<usize>().is_err() {
                 return Err(format!("printed {}, which is not an integer", shown(line)));
-            } else if REMARKS.contains(&name) {
+            } else if REMARKS.contains(&name) || RETIRED_REMARKS.contains(&name) {
                 remarks.push((name.to_owned(), value.to_owned()));
                 continue;
             } else if [ERROR, WARNING, WARNING_IF_DIFFERS].contains(&name) {
@@ -254,10 +253,6 @@ impl Answer {
         }
         found.losses = self.shown_remarks(LOSES);
         found.fragments.extend(found.losses.iter().map(|loss| format!("loses {loss}")));
-        let rules = self.shown_remarks(MENDED_RULE);
-        let release = if self.remarks(MENDED_IN).any(|it| it == "0.3") { FixedIn::V0_3 } else { FixedIn::V0_2 };
-        found.fixed_in = (!rules.is_empty()).then_some(release);
-        found.fragments.extend(rules);
     }
 
     pub(super) fn is_empty(&self) -> bool {

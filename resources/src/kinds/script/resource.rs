@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FixedIn,
-    PackageOverlap, PlannedEffect, PlannedEffects, Purpose, Removals, ReportedOnly, Resource, ResourceTraits,
-    ResourceWatch, Signal, Urgency,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, PackageOverlap,
+    PlannedEffect, PlannedEffects, Purpose, Removals, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
+    Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights::is_unreadable;
@@ -110,10 +110,6 @@ impl Drift for ScriptDrift {
 
     fn is_object_missing(&self) -> bool {
         self.differences.is_missing
-    }
-
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.differences.fixed_in
     }
 
     fn package_overlap(&self) -> PackageOverlap {
@@ -406,7 +402,6 @@ impl ScriptResource {
 fn needs_gates_again(checked: &Differences, present: &Differences) -> bool {
     let was_checked = |now: &Removals| checked.removals.as_ref().is_some_and(|then| now.items.is_subset(&then.items));
     !present.removals.as_deref().is_none_or(was_checked)
-        || (present.fixed_in.is_some() && present.fixed_in != checked.fixed_in)
 }
 
 /// The exclusive name of the thing that `KIND[KEYS]` stands for.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use mgmt_engine::report::drift_phrases::SERVICE_FAILED;
-use mgmt_engine::resource::{self, FixedIn, PackageOverlap, PlannedEffect, RepairTarget};
+use mgmt_engine::resource::{self, PackageOverlap, PlannedEffect, RepairTarget};
 use mgmt_host::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
 use super::install::LinkChanges;
@@ -167,13 +167,6 @@ impl resource::Drift for UnitDrift {
             true => PackageOverlap::ChangesOptional,
             false => PackageOverlap::ChangesRequired,
         }
-    }
-
-    fn fixed_in(&self) -> Option<FixedIn> {
-        if self.has_dead_daemon || (self.is_empty() && !self.links.is_empty()) {
-            return Some(FixedIn::V0_4);
-        }
-        (!self.lost_ports.is_empty()).then_some(FixedIn::V0_3)
     }
 
     /// No planned effects: systemd manages the links that enable units, and what a service writes is unknown.

@@ -227,8 +227,7 @@ impl HostDeployState {
         let lacking: BTreeSet<_> = resources.clone().filter(|it| it.has_lack()).map(|it| it.name.clone()).collect();
         let has_arrival = !self.lacking.is_subset(&lacking);
         let mut baseline = VerificationBaseline { has_arrival, ..VerificationBaseline::default() };
-        // A new version ends the upgrade hold, so the held changes count as its own.
-        for it in resources.filter(|it| it.reason != Some(Reason::UpgradeHold)) {
+        for it in resources {
             // An existing problem is ignored, unless a secret or file that came late, or is still missing, may be its
             // cause: the running version was never verified with that input. A problem that the last verification
             // ignored is older than the input, so it stays ignored.

@@ -10,7 +10,7 @@ use mgmt_engine::resource::Fault;
 use mgmt_host::Machine;
 use mgmt_host::system::files::{Durability, if_present, replace_file};
 
-/// Its line has an optional `+`, the seconds since the boot, a space, and either [`NOTIFIED`] or a path.
+/// Its line has a `+`, the seconds since the boot, a space, and either [`NOTIFIED`] or a path.
 pub(crate) const REQUEST_FILE: &str = "/run/mgmt-reboot-requested";
 const NOTIFIED: &str = "notified";
 
@@ -22,9 +22,6 @@ pub(crate) fn uptime_s() -> u64 {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RebootRequest {
     pub(crate) uptime_s: u64,
-    /// Whether a failed package source holds it back, as it did in the releases that write no `+`. Otherwise an upgrade
-    /// alone would reboot the host. Those releases read the `+` as the sign of the number.
-    pub(crate) waits_for_sources: bool,
     /// The file that asks for it; `None` for a notify edge.
     pub(crate) marker: Option<PathBuf>,
 }
@@ -33,21 +30,24 @@ impl RebootRequest {
     pub(crate) fn load(machine: &Machine) -> Result<Option<Self>, Fault> {
         let path = &machine.path(REQUEST_FILE);
         let text = if_present(std::fs::read_to_string(path)).map_err(|error| Fault::path("read", path, error))?;
-        let parse = |text: String| {
-            let (seconds, reason) = text.strip_suffix('\n')?.split_once(' ')?;
-            Some(Self {
-                uptime_s: seconds.parse().ok()?,
-                waits_for_sources: !seconds.starts_with('+'),
-                marker: (reason != NOTIFIED).then(|| reason.into()),
-            })
-        };
-        text.map(|text| parse(text).ok_or_else(|| Fault::path("read", path, "it is damaged. Remove it"))).transpose()
+        text.map(|text| Self::parse(&text).ok_or_else(|| Fault::path("read", path, "it is damaged. Remove it")))
+            .transpose()
     }
 
-    pub(super) fn save(&self, machine: &Machine) -> std::io::Result<()> {
+    /// The request, if mgmt 0.1.0 wrote it. A failed package source held those back until 0.4.0.
+    pub(crate) fn load_unsigned(machine: &Machine) -> Option<Self> {
+        let line = std::fs::read_to_string(machine.path(REQUEST_FILE)).ok()?;
+        if line.starts_with('+') { None } else { Self::parse(&line) }
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let (seconds, reason) = line.strip_suffix('\n')?.split_once(' ')?;
+        Some(Self { uptime_s: seconds.parse().ok()?, marker: (reason != NOTIFIED).then(|| reason.into()) })
+    }
+
+    pub(crate) fn save(&self, machine: &Machine) -> std::io::Result<()> {
         let reason = self.marker.as_deref().unwrap_or(Path::new(NOTIFIED)).display();
-        let sign = if self.waits_for_sources { "" } else { "+" };
-        let line = format!("{sign}{} {reason}\n", self.uptime_s);
+        let line = format!("+{} {reason}\n", self.uptime_s);
         replace_file(&machine.path(REQUEST_FILE), 0o644, Durability::None, |file| file.write_all(line.as_bytes()))
             .map(drop)
     }

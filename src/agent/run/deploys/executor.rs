@@ -503,7 +503,7 @@ impl DeployExecutor {
     fn accept_removal(&self, resource: &str) -> bool {
         let Some(guard) = &self.control.host.safety.removals else { return false };
         let result = block_in_place(|| {
-            guard.held()?.iter().filter(|held| held.name() == resource).try_for_each(|held| guard.accept(held))
+            guard.held()?.iter().filter(|held| held.resource == resource).try_for_each(|held| guard.accept(held))
         });
         self.control.pauses.recheck_held();
         result

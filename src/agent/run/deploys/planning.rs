@@ -456,10 +456,9 @@ impl AgentControlHandler {
             graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
         let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
         let is_wrong = |id: &Id| present.get(id).is_some_and(ResourceFacts::is_wrong);
-        let is_postponed = |id: &Id| self.pauses.is_paused(id) || present[id].reason == Some(Reason::UpgradeHold);
         let old_failures: BTreeSet<Id> = kept
             .iter()
-            .filter(|id| is_new && is_wrong(id) && !is_postponed(id) && planned.restarted.as_ref() != Some(id))
+            .filter(|id| is_new && is_wrong(id) && !self.pauses.is_paused(id) && planned.restarted.as_ref() != Some(id))
             .cloned()
             .collect();
         let is_settled =

@@ -15,7 +15,6 @@ use crate::exchange::state::VersionedExports;
 use crate::prune::{Pruner, QUIET_SITE_NOTE};
 use crate::run::whole_input::wait_for_writer;
 use crate::settings::RunSettings;
-use crate::upgrade::UpgradeHold;
 
 /// How often a run reads its graph at startup, if the files keep changing.
 const READS_MAX: usize = 20;
@@ -23,7 +22,6 @@ const READS_MAX: usize = 20;
 /// What the first load needs besides the site.
 pub(in crate::run) struct FirstLoad<'a> {
     pub(in crate::run) settings: &'a RunSettings,
-    pub(in crate::run) upgrade: &'a UpgradeHold,
     pub(in crate::run) exports: &'a VersionedExports,
     pub(in crate::run) pruner: &'a Pruner,
     pub(in crate::run) host: &'a Arc<HostServices>,
@@ -61,7 +59,7 @@ impl FirstLoad<'_> {
     }
 
     fn load(&self, site: &mut GraphSite) -> Result<LoadedGraph, GraphProblems> {
-        load_quietly(site, GraphCause::FileRead, self.settings, self.upgrade, self.exports, self.host)
+        load_quietly(site, GraphCause::FileRead, self.settings, self.exports, self.host)
     }
 
     fn delay_before_removals(

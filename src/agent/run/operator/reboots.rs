@@ -153,7 +153,7 @@ impl RebootTask {
     async fn gather(&self, resource: Option<&RebootResource>, node: Option<&Node>) -> Result<RebootFacts, Fault> {
         let other_work = self.other_work().await;
         let request = RebootRequest::load(&self.control.host.machine)?;
-        let unready = other_work.or_else(|| self.unready_graph(request.as_ref()));
+        let unready = other_work.or_else(|| self.unready_graph());
         let (windows, now) = (resource.map_or(&[][..], |resource| &resource.windows), local_second_of_week());
         let stands = |request: &RebootRequest| resource.is_some() && request.marker.as_deref().is_none_or(Path::exists);
         let is_paused = !self.control.pauses.state().in_force.is_empty();
@@ -192,7 +192,7 @@ impl RebootTask {
         File::open(&self.apply_lock).is_ok_and(is_locked).then(|| "`mgmt apply` to finish".to_owned())
     }
 
-    fn unready_graph(&self, request: Option<&RebootRequest>) -> Option<String> {
+    fn unready_graph(&self) -> Option<String> {
         let (control, health) = (&self.control, self.control.health());
         let verdict = verdict(&health, Consumer::Reboot);
         if control.deploys.state().verification.is_some() {
@@ -211,7 +211,6 @@ impl RebootTask {
         let sources = graph.vertices().iter().filter(|it| it.resource.traits().only_supplies_packages);
         let is_excused = |resource: &ResourceFacts| {
             resource.state == VertexState::Failed
-                && request.is_none_or(|request| !request.waits_for_sources)
                 && sources.clone().map(|source| source.id.to_string()).any(|name| name == resource.name)
         };
         let first_cause = verdict.resources.iter().find(|(_, it)| !is_excused(it)).map(|(_, it)| it.name.clone());

@@ -11,25 +11,22 @@ use crate::handover::installed_site::InstalledSite;
 use crate::handover::store::ApplyStore;
 use crate::prune::LedgerFile;
 use crate::restored_access::RestoredAccess;
-use crate::service::index::{HostIndex, RuleSet};
+use crate::service::index::HostIndex;
 use crate::service::limits::RetentionLimits;
 use crate::service::pauses::PauseFile;
 use crate::service::pending_refreshes::PendingRefreshFile;
 use crate::service::record::ServiceRecord;
 use crate::service::unfinished::UnfinishedFile;
-use crate::upgrade::record::UpgradeRecord;
 
 /// Looks at the files whose readers continue after an error, before a command changes anything.
 ///
 /// # Errors
 /// One of them is too new.
 pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
-    UpgradeRecord::file(directory, RuleSet::Language).refuse_newer()?;
-    UpgradeRecord::file(directory, RuleSet::Kinds).refuse_newer()?;
     RetentionLimits::file(directory).refuse_newer()?;
     ServiceRecord::file(directory).refuse_newer()?;
-    HostIndex::file::<HostIndex>(directory).refuse_newer()?;
-    HostIndex::file::<HostIndex>(&directory.join("apply")).refuse_newer()?;
+    HostIndex::file(directory).refuse_newer()?;
+    HostIndex::file(&directory.join("apply")).refuse_newer()?;
     PendingRefreshFile::in_directory(directory).file().refuse_newer()?;
     PauseFile::in_directory(directory).file().refuse_newer()?;
     UnfinishedFile::in_directory(directory).file().refuse_newer()?;
@@ -86,8 +83,6 @@ mod tests {
     fn each_file_follows_its_rule_when_it_is_missing_empty_damaged_too_new_or_unreadable() {
         let directory = tempfile::tempdir().unwrap();
         let (top, deploy) = (directory.path(), DeployDirectory::new(directory.path()));
-        check(top, &UpgradeRecord::file(top, RuleSet::Language), REFUSED, REFUSED);
-        check(top, &UpgradeRecord::file(top, RuleSet::Kinds), REFUSED, REFUSED);
         check(top, &ServiceRecord::file(top), REFUSED, REFUSED);
         check(top, &PauseFile::in_directory(top).file(), REFUSED, REFUSED);
         check(top, &HeldChange::file(top.join("held/a.held")), REFUSED, REFUSED);
@@ -100,8 +95,8 @@ mod tests {
         check(top, &InstalledSite::file(top), ABSENT, ABSENT);
         check(top, &FailedJobs::in_directory(top).file("a.service"), ABSENT, ABSENT);
         check(top, &RetentionLimits::file(top), ABSENT, ABSENT);
-        check(top, &HostIndex::file::<HostIndex>(top), ABSENT, ABSENT);
-        check(top, &HostIndex::file::<HostIndex>(&top.join("apply")), ABSENT, ABSENT);
+        check(top, &HostIndex::file(top), ABSENT, ABSENT);
+        check(top, &HostIndex::file(&top.join("apply")), ABSENT, ABSENT);
         check(top, &SavedState::new(top.join("memory")).file("kind", "name"), ABSENT, ABSENT);
         check(top, &PendingRefreshFile::in_directory(top).file(), Ok(true), ABSENT);
     }

@@ -28,9 +28,8 @@ impl Agent {
 
     /// Takes over a site that was opened again after an edit. Returns whether it runs now.
     pub(super) fn update_for_edit(&mut self, site: &mut GraphSite) -> Option<bool> {
-        // An edit ends the holds of an upgrade, and a file that was only touched asks for a whole load.
-        let is_held = self.upgrade.is_active() || self.host.safety.inherited.holds_any();
-        if is_held || self.site_watch.rejected_site.is_some() || !block_in_place(|| self.site.is_outdated()) {
+        // A file that was only touched asks for a whole load.
+        if self.site_watch.rejected_site.is_some() || !block_in_place(|| self.site.is_outdated()) {
             return None;
         }
         let update = self.prepare_update(|updater, _, target| updater.follow_files(site, target))?;

@@ -159,15 +159,9 @@ impl Agent {
         let source = &self.settings.source;
         let mut site = if self.site.is_at(source.file()) { self.site.reopen() } else { source.open() };
         let exports = self.exchange.state.status().exports;
-        let loaded = with_logged_problems(load_quietly(
-            &mut site,
-            GraphCause::FileRead,
-            &self.settings,
-            &self.upgrade,
-            &exports,
-            &self.host,
-        ))
-        .map_err(|problems| Failure::new(Exit::Graph, self.describe(&problems)))?;
+        let loaded =
+            with_logged_problems(load_quietly(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host))
+                .map_err(|problems| Failure::new(Exit::Graph, self.describe(&problems)))?;
         let running = self.settings.service.as_mut().and_then(|start| start.settings.as_mut());
         if let Some(running) = running.filter(|running| !directory.is_selected_by(&running.graph, &offer.graph)) {
             let setting = directory.setting_for(&offer.graph);

@@ -4,7 +4,7 @@ use super::topics::{KeyDoc, ProseTopic, key_doc};
 
 /// The topics of this file that are only a [`ProseTopic`].
 pub(super) const PROSE_TOPICS: [&ProseTopic; 12] =
-    [&NOTIFY, &VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &UPGRADE, &DEPLOY];
+    [&NOTIFY, &VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &DEPLOY];
 
 const FOR_DOC: &str =
     "Repeat for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. For nested loops, give a list of loops.";
@@ -454,25 +454,6 @@ pub const TESTS: ProseTopic = ProseTopic {
       - listen 443
   absent:
   - svc[redirect]"#,
-};
-
-/// The topic `upgrade`.
-pub const UPGRADE: ProseTopic = ProseTopic {
-    names: &["upgrade"],
-    paragraphs: &[
-        "Earlier releases interpreted some graphs differently: `off` was true, 1.5 was a string, an empty `hosts` \
-         meant all hosts, and templates had different whitespace rules.",
-        "Upgrading mgmt does not change a host. If a graph that the host already ran now gives a different result, \
-         mgmt holds the affected resources and purges of their parent directories. `mgmt status` lists held resources, \
-         `mgmt validate` lists them in advance, and `mgmt plan` shows the changes. To release the hold, run `mgmt \
-         confirm`, edit the graph, or deploy. Nothing is held on a host that never ran the graph.",
-        "Some kinds now detect drift that earlier releases ignored. These repairs are also held. They depend on the \
-         host's state, so `mgmt plan` reports them but `mgmt validate` does not.",
-    ],
-    keys: &[],
-    example: r#"values:
-  # This was true in a condition, and is false now.
-  ssl: off"#,
 };
 
 #[cfg(test)]

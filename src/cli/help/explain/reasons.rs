@@ -116,11 +116,6 @@ const fn cause(reason: Reason) -> (ReasonGroup, &'static str, &'static str) {
         Reason::Noop => (Paused, "`noop` is set, so drift is only reported", "you remove `noop`"),
         Reason::Unreadable => (Paused, "the agent cannot read its settings or pauses", "you correct the file"),
         Reason::Pause => (Paused, "someone paused it", "you run `mgmt resume`, or the pause expires"),
-        Reason::UpgradeHold => (
-            NeedsConfirmation,
-            "only an upgrade of mgmt would cause the change",
-            "you run `mgmt confirm RESOURCE`, or edit the resource",
-        ),
         Reason::Removals => {
             (NeedsConfirmation, "the repair exceeds the limit on removals", "you run `mgmt confirm RESOURCE`")
         }

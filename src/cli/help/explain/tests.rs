@@ -54,7 +54,6 @@ fn the_list_names_kinds_and_topics() {
               secrets     encrypted value files
               tests       site and module tests for `mgmt test`
               reasons     why a resource waits, is paused or failed
-              upgrade     changes to confirm after upgrading mgmt
               deploy      canary, health check and rollback settings
               etcd        using the mesh as an etcd server
               settings    agent settings in /etc/mgmt/agent.yaml

@@ -79,23 +79,6 @@ pub(super) struct ModuleEdge {
     pub(super) notifies: bool,
 }
 
-/// A resource that the rules of earlier releases made differently.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct RuleChange {
-    /// `kind[name]`.
-    pub resource: String,
-    /// The file and line that declare it.
-    pub at: String,
-    /// What differs now, without any value.
-    pub difference: String,
-}
-
-impl fmt::Display for RuleChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {}: {}", self.resource, self.at, self.difference)
-    }
-}
-
 /// The list of a graph file that an item is in.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ItemSection {
@@ -286,8 +269,6 @@ pub struct Expansion {
     pub host_value_files: BTreeSet<PathBuf>,
     /// The entries of `hosts` in files without `graph:`, each with its first place.
     pub(super) host_entries: BTreeMap<String, SourceLocation>,
-    /// What earlier releases made differently, if the site was asked to compare.
-    pub rule_changes: Vec<RuleChange>,
     /// Whether a graph file or a layer has an error, so that there may be more of them.
     pub may_lack_secrets: bool,
     /// Number of templates that were rendered. The results of the others were still current.

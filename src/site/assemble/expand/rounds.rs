@@ -9,7 +9,7 @@ use super::expander::Expander;
 use crate::assemble::convert;
 use crate::document::{YamlNode, YamlValue};
 use crate::host_choice::{HostEffect, HostPattern, HostSelector, parse_entry};
-use crate::jinja::{DataEntry, DataType, Datum, Marks, TextPiece, Unavailable, ValueScope, has_earlier_rules};
+use crate::jinja::{DataEntry, DataType, Datum, Marks, TextPiece, Unavailable, ValueScope};
 
 /// What a round of a loop counts against the limit of nodes.
 const ROUND_NODES: usize = 2;
@@ -191,9 +191,6 @@ impl Expander<'_> {
         let Some(pair) = pairs.find(|pair| pair.key == "hosts") else { return Ok(None) };
         let hosts = self.setting(item, "hosts", scope)?.unwrap_or_else(|| Datum::new((), pair.location));
         if hosts.as_list().is_empty() && !has_expressions(pair.value) {
-            if has_earlier_rules() {
-                return Ok(None);
-            }
             let problem =
                 self.problem(pair.location, "`hosts` is empty, so it matches no host", "for all hosts, leave it out");
             self.report(GraphProblem { severity: Severity::Warning, ..problem });
@@ -201,8 +198,7 @@ impl Expander<'_> {
         let (mut entries, mut names) = (Vec::new(), Vec::new());
         for entry in hosts.as_list() {
             let text = self.single_text(entry, "hosts")?;
-            let (effect, pattern) =
-                if has_earlier_rules() { (HostEffect::Adds, HostPattern::parse(&text)) } else { parse_entry(&text) };
+            let (effect, pattern) = parse_entry(&text);
             names.extend(pattern.label.is_none().then(|| (pattern.glob.clone(), entry.place)));
             if pattern.has_several_terms() {
                 let message = "hosts: this is read as a single label; commas separate terms only on the command line";

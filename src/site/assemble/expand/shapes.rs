@@ -6,7 +6,7 @@ use indexmap::IndexMap;
 use mgmt_base::diagnostic::{Printable, SourceLocation, suggest_word};
 
 use crate::document::{Document, YamlNode, YamlValue};
-use crate::jinja::{Binding, DataEntry, DataType, Datum, has_earlier_rules};
+use crate::jinja::{Binding, DataEntry, DataType, Datum};
 
 /// One `NAME: VALUE`, `NAME+: VALUE` or `NAME-: VALUE` of a layer, of `with`, or of `--set`.
 #[derive(Debug, Clone)]
@@ -191,7 +191,7 @@ pub(super) fn split_operation(key: &str) -> (&str, Operation) {
     let name = |sign| key.strip_suffix(sign).filter(|name| !name.is_empty() && !name.ends_with(sign));
     match (name('+'), name('-')) {
         (Some(name), _) => (name, Operation::Add),
-        (_, Some(name)) if !has_earlier_rules() => (name, Operation::Remove),
+        (_, Some(name)) => (name, Operation::Remove),
         _ => (key, Operation::Replace),
     }
 }
@@ -199,7 +199,6 @@ pub(super) fn split_operation(key: &str) -> (&str, Operation) {
 /// Whether a key and its value change a member. `A+: 1` does not: only a list or a map can be added to.
 fn is_change(key: &str, is_list_or_map: bool, is_nothing: bool) -> bool {
     match split_operation(key).1 {
-        _ if has_earlier_rules() => false,
         Operation::Replace => false,
         Operation::Add => is_list_or_map,
         Operation::Remove => is_list_or_map || is_nothing,

@@ -3,7 +3,6 @@
 pub(super) mod changes;
 mod exposure;
 pub(super) mod named_files;
-mod rule_changes;
 pub(super) mod sensitive_lines;
 pub(super) mod unread_files;
 
@@ -30,14 +29,13 @@ use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
 use crate::document::{self, Document};
 use crate::front_end::{ForeignFile, FrontEndOptions, TranslationInput};
-use crate::jinja::{LanguageRules, Marks, TemplateSet, run_bounded};
+use crate::jinja::{Marks, TemplateSet, run_bounded};
 use crate::known_exports::KnownExports;
 use crate::secrets::OpenedSecrets;
 use crate::site_files::{
     SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, is_misnamed_member, list_directory,
 };
 use exposure::exposed_secrets;
-use rule_changes::{find_changes, hold};
 
 /// Where a graph starts.
 #[derive(Clone)]
@@ -48,29 +46,11 @@ enum SiteRoot {
     Text(Arc<SiteFile>),
 }
 
-/// What an expansion does about the rules of earlier releases.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum EarlierRules {
-    /// Nothing.
-    #[default]
-    Ignore,
-    /// It names the resources that they made differently.
-    Compare,
-    /// It also holds those resources, and follows the earlier rules for all others.
-    Hold,
-    /// The same for the third release, whose language differs only in the newline after `{% raw %}`.
-    HoldRawBlocks,
-}
-
 /// The files of a graph at one moment. It can be expanded many times, for other hosts, facts and announcements.
 pub struct GraphSite {
     root: SiteRoot,
     files: Arc<SiteFiles>,
     templates: TemplateSet,
-    /// The same files, with the white space of the earlier rules.
-    earlier_templates: TemplateSet,
-    /// What the next expansions do about them.
-    pub earlier_rules: EarlierRules,
     /// Whether the next assemblies keep what later ones and updates can use. Their options have to stay the same then.
     pub keeps_results: bool,
     /// That of the last expansion, until the assembly takes it.
@@ -96,7 +76,7 @@ impl SiteProbe {
     }
 }
 
-/// The items of all files, by one set of rules.
+/// The items of all files.
 struct ExpandedFiles {
     pass: ExpansionPass,
     walk: TrailWalk,
@@ -129,8 +109,6 @@ impl GraphSite {
         Self {
             root,
             templates: TemplateSet::new(Arc::clone(&files)),
-            earlier_templates: TemplateSet::new(Arc::clone(&files)),
-            earlier_rules: EarlierRules::Ignore,
             keeps_results: false,
             trail: None,
             kept_exports: KeptExports::default(),
@@ -322,32 +300,12 @@ impl GraphSite {
         kinds: KindTable<'_>,
         problems: &mut GraphProblems,
     ) -> Expansion {
-        let (host, unused) = (HostInputs::new(options), problems.clone());
+        let host = HostInputs::new(options);
         let input = self.input((options, &host), known_exports, kinds);
         let kind = if self.keeps_results { PassKind::Record } else { PassKind::Plain };
-        let mut files =
-            self.expand_roots(input, LanguageRules::Current, TrailWalk { kind, ..TrailWalk::default() }, problems);
-        let compared = match self.earlier_rules {
-            EarlierRules::Ignore => None,
-            EarlierRules::Compare | EarlierRules::Hold => Some(LanguageRules::Earlier),
-            EarlierRules::HoldRawBlocks => self.templates.has_raw_block().then_some(LanguageRules::TrimmedRaw),
-        };
-        if let Some(rules) = compared.filter(|_| files.has_second_format) {
-            let (input, mut earlier_problems) =
-                (ExpansionInput { templates: &self.earlier_templates, ..input }, unused);
-            let mut earlier = self.expand_roots(input, rules, TrailWalk::default(), &mut earlier_problems);
-            // No earlier release has run a graph that had errors for it.
-            if earlier_problems.errors() == 0 {
-                let changes = find_changes((&earlier.pass, &earlier_problems), (&files.pass, problems));
-                if self.earlier_rules != EarlierRules::Compare && !changes.is_empty() {
-                    hold(&mut earlier.pass, &files.pass, &changes);
-                    (files, *problems) = (earlier, earlier_problems);
-                }
-                files.pass.result.rule_changes = changes;
-            }
-        }
-        let ExpandedFiles { mut pass, walk, has_second_format, is_stopped } = files;
-        self.trail = (self.keeps_results && has_second_format && compared.is_none()).then_some(walk.trail);
+        let ExpandedFiles { mut pass, walk, has_second_format, is_stopped } =
+            self.expand_roots(input, TrailWalk { kind, ..TrailWalk::default() }, problems);
+        self.trail = (self.keeps_results && has_second_format).then_some(walk.trail);
         pass.result.gaps.unused_modules.retain(|prefix| !pass.used_modules.contains_key(prefix));
         if !is_stopped && (has_second_format || self.directory().is_some()) {
             let wrong_references = order_modules(&mut pass);
@@ -370,13 +328,7 @@ impl GraphSite {
         pass.result
     }
 
-    fn expand_roots(
-        &self,
-        input: ExpansionInput<'_>,
-        rules: LanguageRules,
-        walk: TrailWalk,
-        problems: &mut GraphProblems,
-    ) -> ExpandedFiles {
+    fn expand_roots(&self, input: ExpansionInput<'_>, walk: TrailWalk, problems: &mut GraphProblems) -> ExpandedFiles {
         let mut expander = Expander::new(input, problems);
         let kind = walk.kind;
         (expander.pass.nodes, expander.pass.bytes, expander.walk) = (walk.trail.nodes, walk.trail.bytes, walk);
@@ -396,8 +348,7 @@ impl GraphSite {
                 expander.expand_file(path, document, String::new(), given, Marks::NONE, &[]);
             }
         };
-        let wants_dry_run =
-            rules == LanguageRules::Current && (self.host_inputs.is_none() || input.options.site.is_review);
+        let wants_dry_run = self.host_inputs.is_none() || input.options.site.is_review;
         let mut expand = || {
             expand_all(&mut expander);
             if kind != PassKind::Mesh {
@@ -415,7 +366,7 @@ impl GraphSite {
             }
             pass
         };
-        let result = if second_format.is_empty() { Ok(expand()) } else { run_bounded(rules, expand) };
+        let result = if second_format.is_empty() { Ok(expand()) } else { run_bounded(expand) };
         let mut pass = result.unwrap_or_else(|error| {
             expander.report(GraphProblem::error(None, "", format!("cannot start a thread to expand it: {error}")));
             ExpansionPass::default()

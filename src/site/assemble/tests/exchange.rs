@@ -8,7 +8,7 @@ use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::tests::fake::host;
-use crate::assemble::{AssembledGraph, EarlierRules, GraphSite, parse_and_assemble};
+use crate::assemble::{AssembledGraph, parse_and_assemble};
 use crate::known_exports::KnownExports;
 
 /// An export of another host: host, kind, name and record.
@@ -85,29 +85,16 @@ fn check(text: &str, exports: &[Export<'_>], expected: Expect) {
 const PLAIN: &str = r#"{"v":1,"params":{"path":"/tmp/x/one","content":"1\n","state":"exists"}}"#;
 
 #[test]
-fn a_member_wins_unless_an_upgrade_alone_would_change_the_winner() {
-    // Who is gone at the first look and now, the rules, the winner, and what is held.
-    let cases = [
-        (["", ""], EarlierRules::Ignore, "a", ""),
-        (["a", "a"], EarlierRules::Ignore, "b", ""),
-        (["a", "a b"], EarlierRules::Ignore, "b", ""),
-        (["", "a b"], EarlierRules::Ignore, "a", ""),
-        (["a", "a"], EarlierRules::HoldRawBlocks, "a", "file[one@b]"),
-        (["", "a"], EarlierRules::HoldRawBlocks, "b", ""),
-        (["b", "b"], EarlierRules::HoldRawBlocks, "a", ""),
-        (["a", ""], EarlierRules::HoldRawBlocks, "a", ""),
-    ];
-    for (gone, rules, winner, held) in cases {
+fn a_member_wins_and_then_the_host_that_left_last() {
+    // The hosts that are gone at the first look and at the second, and the winner.
+    for (gone, winner) in
+        [(["", ""], "a"), (["a", "a"], "b"), (["a", "a b"], "b"), (["", "a b"], "a"), (["a", ""], "a")]
+    {
         let mut known = known(&[("a", "file", "one", PLAIN), ("b", "file", "one", PLAIN)]);
         gone.iter().for_each(|gone| known.update_gone(|host| !gone.contains(host)));
-        let mut site = GraphSite::from_bytes(b"collect: [{kind: file, pattern: /p/}]");
-        site.earlier_rules = rules;
-        let options =
-            AssembleOptions { hostname: "lb".into(), directory: "/nowhere".into(), ..AssembleOptions::default() };
-        let assembled = crate::assemble::assemble(&mut site, &options, &known, KINDS, &host());
+        let assembled = assemble("collect: [{kind: file, pattern: /p/}]", &known);
         let winners: String = assembled.exchange.collected.iter().map(|it| &*it.host).collect();
-        let changes: String = assembled.expansion.rule_changes.iter().map(|it| &*it.resource).collect();
-        assert_eq!((&*winners, &*changes), (winner, held), "{gone:?} {rules:?}");
+        assert_eq!(winners, winner, "{gone:?}");
     }
 }
 

@@ -7,13 +7,10 @@ use mgmt_resources::KINDS;
 use serde::Deserialize;
 
 use super::fake::host;
-use crate::assemble::{AssembleOptions, AssembledGraph, EarlierRules, GraphSite, KnownExports, assemble};
+use crate::assemble::{AssembleOptions, AssembledGraph, GraphSite, KnownExports, assemble};
 
 /// Assembles a site for the host `web1`. Its graph is `graph.yaml`.
-fn assemble_files<'f>(
-    files: impl IntoIterator<Item = (&'f str, &'f str)>,
-    earlier_rules: EarlierRules,
-) -> AssembledGraph {
+fn assemble_files<'f>(files: impl IntoIterator<Item = (&'f str, &'f str)>) -> AssembledGraph {
     let directory = tempfile::tempdir().expect("a directory");
     for (name, text) in files {
         let path = directory.path().join(name);
@@ -27,7 +24,6 @@ fn assemble_files<'f>(
     options.site.facts.labels =
         [("role", "web"), ("canary", "no")].map(|(name, value)| (name.into(), value.into())).into();
     let mut site = GraphSite::open(&path);
-    site.earlier_rules = earlier_rules;
     assemble(&mut site, &options, &KnownExports::default(), KINDS, &host())
 }
 
@@ -38,7 +34,7 @@ fn messages(assembled: &AssembledGraph) -> String {
 /// The result of a template with this `values:`, and its problems.
 fn render(values: &str, template: &str) -> (Option<String>, String) {
     let graph = format!("{values}resources: {{file: [{{path: /out, template: t}}]}}");
-    let assembled = assemble_files([("graph.yaml", &*graph), ("t", template)], EarlierRules::Ignore);
+    let assembled = assemble_files([("graph.yaml", &*graph), ("t", template)]);
     let documents = assembled.expansion.plain_documents(false);
     let content = documents.first().and_then(|document| document["resources"]["file"][0]["content"].as_str());
     (content.filter(|_| assembled.graph.is_some()).map(Into::into), messages(&assembled))
@@ -92,8 +88,7 @@ fn sites_expand_as_recorded() {
     for case in include_str!("../../testdata/sites.txt").split("#### ").skip(1) {
         let (title, files) = case.split_once('\n').expect("a title");
         let files = format!("graph.yaml\n{files}").replace("\n== ", "\n\n== ");
-        let rules = if title.contains("earlier releases") { EarlierRules::Compare } else { EarlierRules::Ignore };
-        let assembled = assemble_files(files.split("\n== ").filter_map(|file| file.split_once('\n')), rules);
+        let assembled = assemble_files(files.split("\n== ").filter_map(|file| file.split_once('\n')));
         record += &format!("#### {title}\n{}", messages(&assembled));
         let Some(graph) = &assembled.graph else { continue };
         let documents = assembled.expansion.plain_documents(false);
@@ -111,7 +106,6 @@ fn sites_expand_as_recorded() {
             let [from, to] = [edge.from, edge.to].map(|number| &graph.vertices()[number].id);
             record += &format!("{from} ~> {to}, late\n");
         }
-        record.extend(assembled.expansion.rule_changes.iter().map(|change| format!("changed: {change}\n")));
     }
     expect_file!["../../testdata/sites-expanded.txt"].assert_eq(&record);
 }

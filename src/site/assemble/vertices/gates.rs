@@ -14,7 +14,7 @@ use mgmt_host::gates::links::LinkGate;
 use mgmt_host::gates::rights::{RightsGate, is_root};
 use mgmt_host::gates::{
     AgentRestartGate, MountExemption, MountGate, OpenWriterGate, PackageToolGate, ProgramGate, RemovalGate,
-    ShutdownGate, UpgradeGate,
+    ShutdownGate,
 };
 use mgmt_host::system::paths::split_path;
 use mgmt_host::{HostRef, HostServices};
@@ -37,7 +37,6 @@ struct GateNeeds<'a> {
     disturbed_by: Disturbance,
     purges: bool,
     removals_max: Option<u32>,
-    is_sensitive: bool,
 }
 
 impl<'a> GateNeeds<'a> {
@@ -68,7 +67,6 @@ impl<'a> GateNeeds<'a> {
             disturbed_by: vertex.resource.traits().disturbed_by,
             purges: relations.purges.is_some() || relations.traits.reports_removals,
             removals_max: vertex.meta.removals,
-            is_sensitive: vertex.meta.sensitive,
         }
     }
 }
@@ -104,8 +102,6 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
         gate(writes, OpenWriterGate(host()), Mutant::OpenWriterIgnored),
         host().safety.site_sources.get().filter(|_| writes).cloned(),
         gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }, Mutant::RemovalLimitIgnored),
-        // It is the last one that closes, because a plan looks behind it.
-        Some(Arc::new(UpgradeGate { host: host(), is_sensitive: needs.is_sensitive }) as _),
         (needs.runs_commands && !is_root()).then(|| Arc::new(rights()) as Arc<dyn Gate>),
         host().safety.creation_probe.get().cloned(),
     ];

@@ -78,10 +78,8 @@ pub(super) fn waiting(
         ResourceRelations { provides: made.cloned().map(DependencyKey::Path).collect(), ..ResourceRelations::default() }
     });
     // A command would run again, and a directory may have unknown members.
-    let is_repaired = !declared.note.is_incomplete
-        && reason.reason != Reason::UpgradeHold
-        && declared.info.traits.writes_contents()
-        && !relations.manages_members;
+    let is_repaired =
+        !declared.note.is_incomplete && declared.info.traits.writes_contents() && !relations.manages_members;
     if !is_repaired {
         (relations.purges, relations.manages_members, relations.edits, relations.edited_file) =
             (None, false, None, None);

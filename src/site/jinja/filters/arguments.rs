@@ -7,7 +7,7 @@ use minijinja::value::ValueKind;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value};
 
 use crate::jinja::data::{invalid, scalar_text, whole};
-use crate::jinja::limits::{STEPS_MAX, has_earlier_rules};
+use crate::jinja::limits::STEPS_MAX;
 use crate::jinja::mutable::pairs;
 use crate::jinja::words;
 
@@ -108,7 +108,6 @@ pub(in crate::jinja) fn text(value: &Value) -> Result<Cow<'_, str>, Error> {
 /// Prepares a value for the library, which would write `True` and `None`, and pass on the mark of a word.
 pub(in crate::jinja) fn spelled(state: &State<'_, '_>, value: &Value) -> Result<Value, Error> {
     match value.kind() {
-        _ if has_earlier_rules() => Ok(value.clone()),
         ValueKind::None => Err(null_error()),
         ValueKind::Bool | ValueKind::String if value.is_safe() || value.as_str().is_none() => Ok(text(value)?.into()),
         ValueKind::Seq | ValueKind::Iterable | ValueKind::Map if !value.is_kwargs() => {

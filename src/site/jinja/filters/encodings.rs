@@ -11,7 +11,6 @@ use super::arguments::{Argument, Filter, bind, charge_bytes, text};
 use super::yaml::{Dialect, PlainData, YamlStyle};
 use crate::document::{self, YamlNode, YamlValue};
 use crate::jinja::data::{DataType, Datum, invalid, whole};
-use crate::jinja::limits::has_earlier_rules;
 use crate::jinja::mutable::{items, new_map, pairs, storable};
 use crate::jinja::words::text_or_word;
 
@@ -23,7 +22,7 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
     ("tojson", |state, value, args| {
         let json = to_json(state, value, args, None, true)?.to_string();
         let escape = |json: String, c: char| json.replace(c, &format!("\\u{:04x}", u32::from(c)));
-        Ok(if has_earlier_rules() { json } else { "<>&'".chars().fold(json, escape) }.into())
+        Ok("<>&'".chars().fold(json, escape).into())
     }),
     ("to_yaml", |state, value, args| to_yaml(state, value, args, 2, None)),
     ("to_nice_yaml", |state, value, args| to_yaml(state, value, args, 4, Some(false))),
@@ -138,9 +137,6 @@ fn to_json(
     indent: Option<usize>,
     sorts: bool,
 ) -> Result<Value, Error> {
-    if has_earlier_rules() {
-        return JsonStyle::COMPACT.text(state, &PlainData::of(&whole(value)?, Dialect::Own));
-    }
     let [given_indent, given_sorts, is_ascii, separators] =
         bind(args, ["indent", "sort_keys", "ensure_ascii", "separators"])?;
     let indent = match &given_indent.0 {

@@ -7,7 +7,6 @@ use minijinja_contrib::pycompat::unknown_method_callback as library_method;
 use super::arguments::{bind, text};
 use super::texts::{pad, with_format_arguments};
 use crate::jinja::data::invalid;
-use crate::jinja::limits::has_earlier_rules;
 use crate::jinja::mutable::{CHANGING_METHODS, change, items, new_map, pairs, storable};
 use crate::jinja::trace::check_limits;
 
@@ -42,7 +41,7 @@ fn text_method(state: &mut State<'_, '_>, own: &str, method: &str, args: &[Value
             let [width, filler] = bind(args, ["width", "fillchar"])?;
             pad(state, method, own, width.count_or(0)?, &filler.text_or(if method == "zfill" { "0" } else { " " })?)
         }
-        ("title", []) if !has_earlier_rules() => {
+        ("title", []) => {
             let words = own.split_inclusive(|c: char| !c.is_alphabetic()).map(|word| {
                 let (first, rest) = word.split_at(word.chars().next().map_or(0, char::len_utf8));
                 first.to_uppercase() + &rest.to_lowercase()

@@ -1,12 +1,9 @@
 //! Filters and tests with regular expressions.
 
-use std::borrow::Cow;
-
 use minijinja::{Error, State, Value};
 
 use super::arguments::{Argument, Filter, bind, charge_bytes, text};
 use crate::jinja::data::invalid;
-use crate::jinja::limits::has_earlier_rules;
 use crate::jinja::regex::{Anchoring, Captures, Regex, RegexError, RegexFlags};
 
 /// How many steps of a search count as one step of a template.
@@ -35,19 +32,6 @@ pub(super) const TESTS: &[(&str, Filter)] = &[
     ("search regex", |state, value, args| test(state, value, args, "search")),
 ];
 
-/// The earlier rules worked on bytes: each becomes a character of its own.
-fn as_units(text: Cow<'_, str>) -> Cow<'_, str> {
-    if has_earlier_rules() { text.bytes().map(char::from).collect() } else { text }
-}
-
-fn from_units(text: String) -> Result<String, Error> {
-    if has_earlier_rules() {
-        String::from_utf8(text.chars().map(|c| c as u8).collect()).map_err(invalid)
-    } else {
-        Ok(text)
-    }
-}
-
 /// Runs a part of the work with the steps that the template has left.
 fn counted<T>(state: &State<'_, '_>, work: impl FnOnce(&mut u64) -> Result<T, RegexError>) -> Result<T, Error> {
     let available = state.fuel_levels().map_or(u64::MAX, |(_, remaining)| remaining * SEARCH_STEPS_PER_STEP);
@@ -66,12 +50,10 @@ fn compile(
     let flags = RegexFlags {
         ignores_case: ignores_case.flag_or(false),
         is_multiline: is_multiline.flag_or(false),
-        is_ascii: has_earlier_rules(),
-        ends_only_at_end: has_earlier_rules(),
         ..RegexFlags::default()
     };
     // In Ansible's value files, a backslash in an expression needs no second one. Here `\b` has become a backspace.
-    counted(state, |steps| Regex::new(&as_units(pattern.into()).replace('\x08', r"\b"), flags, steps))
+    counted(state, |steps| Regex::new(&pattern.replace('\x08', r"\b"), flags, steps))
 }
 
 /// Calls `found` for each match, until it returns false.
@@ -86,7 +68,7 @@ fn each_match(
         counted(state, |steps| regex.find(text, start, Anchoring::Search { may_be_empty }, steps))?
     {
         let range = captures.range(0).unwrap_or_default();
-        (start, may_be_empty) = (range.end, !range.is_empty() && !has_earlier_rules());
+        (start, may_be_empty) = (range.end, !range.is_empty());
         if !found(captures)? {
             break;
         }
@@ -103,7 +85,7 @@ fn test(state: &State<'_, '_>, value: &Value, args: &[Value], usual_type: &str) 
         "fullmatch" => Anchoring::Whole,
         _ => return Err(invalid("match_type is search, match or fullmatch")),
     };
-    let (regex, text) = (compile(state, &pattern.text()?, &ignores_case, &is_multiline)?, as_units(text(value)?));
+    let (regex, text) = (compile(state, &pattern.text()?, &ignores_case, &is_multiline)?, text(value)?);
     Ok(counted(state, |steps| regex.find(&text, 0, anchoring, steps))?.is_some().into())
 }
 
@@ -123,8 +105,6 @@ fn pieces(replacement: &str, regex: &Regex) -> Result<Vec<Piece>, Error> {
         rest = &rest[c.len_utf8()..];
         let digits = rest.bytes().take(2).take_while(u8::is_ascii_digit).count();
         let (piece, length) = match (c, rest.chars().next()) {
-            ('\\', Some(digit @ '1'..='9')) if has_earlier_rules() => (Piece::Group(digit as usize - '0' as usize), 1),
-            _ if has_earlier_rules() => (Piece::Character(c), 0),
             // `\1` with a single backslash has become this character.
             ('\x01'..='\x07', _) => (group(&u32::from(c).to_string())?, 0),
             ('\\', Some('0')) => (Piece::Character('\0'), 1),
@@ -151,8 +131,8 @@ fn pieces(replacement: &str, regex: &Regex) -> Result<Vec<Piece>, Error> {
 fn replace(state: &mut State<'_, '_>, value: &Value, args: &[Value]) -> Result<Value, Error> {
     let [pattern, replacement, ignores_case, is_multiline, most, needed] =
         bind(args, ["pattern", "replacement", "ignorecase", "multiline", "count", "mandatory_count"])?;
-    let (regex, text) = (compile(state, &pattern.text()?, &ignores_case, &is_multiline)?, as_units(text(value)?));
-    let (pieces, most) = (pieces(&as_units(replacement.text_or("")?), &regex)?, most.count_or(0)?);
+    let (regex, text) = (compile(state, &pattern.text()?, &ignores_case, &is_multiline)?, text(value)?);
+    let (pieces, most) = (pieces(&replacement.text_or("")?, &regex)?, most.count_or(0)?);
     let (mut result, mut copied, mut count) = (String::new(), 0, 0);
     each_match(state, &regex, &text, |captures| {
         let range = captures.range(0).unwrap_or_default();
@@ -175,7 +155,7 @@ fn replace(state: &mut State<'_, '_>, value: &Value, args: &[Value]) -> Result<V
         needed if needed > 0 && needed != count => {
             Err(invalid(format!("the pattern must match {needed} times, not {count}")))
         }
-        _ => from_units(result + &text[copied..]).map(Value::from),
+        _ => Ok(Value::from(result + &text[copied..])),
     }
 }
 

@@ -7,7 +7,6 @@ use super::arguments::{Filter, bind, library_test, text};
 use super::collections::set_of;
 use super::numbers::boolean;
 use crate::jinja::compare::{compare_versions, contains};
-use crate::jinja::limits::has_earlier_rules;
 use crate::jinja::mutable::items;
 use crate::jinja::words::{self, meaning};
 
@@ -25,8 +24,7 @@ pub(super) const TESTS: &[(&str, Filter)] = &[
     ("odd", |_, value, args| library_test("odd", &meaning(value), args)),
     ("even", |_, value, args| library_test("even", &meaning(value), args)),
     ("string", |_, value, _| Ok(is_text(value).into())),
-    ("sequence", |_, value, args| is_collection("sequence", value, args)),
-    ("iterable", |_, value, args| is_collection("iterable", value, args)),
+    ("sequence iterable", |_, value, _| Ok(is_collection(value).into())),
     ("truthy", |state, value, args| is_truthy(state, value, args).map(Value::from)),
     ("falsy", |state, value, args| Ok((!is_truthy(state, value, args)?).into())),
     ("any", |state, list, _| Ok(items(list)?.iter().any(|item| words::is_true(state, item)).into())),
@@ -51,12 +49,8 @@ fn is_text(value: &Value) -> bool {
 }
 
 /// In Python, a text and a map are sequences too.
-fn is_collection(name: &str, value: &Value, args: &[Value]) -> Result<Value, Error> {
-    match value.kind() {
-        _ if has_earlier_rules() => library_test(name, value, args),
-        ValueKind::Seq | ValueKind::Iterable | ValueKind::Map => Ok(true.into()),
-        _ => Ok(is_text(value).into()),
-    }
+fn is_collection(value: &Value) -> bool {
+    matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable | ValueKind::Map) || is_text(value)
 }
 
 fn is_truthy(state: &State<'_, '_>, value: &Value, args: &[Value]) -> Result<bool, Error> {

@@ -4,7 +4,6 @@ use minijinja::{Error, ErrorKind, State, Value};
 
 use super::arguments::{Filter, attribute, bind, charge_bytes, library, spelled, text};
 use crate::jinja::data::{DataType, invalid, whole};
-use crate::jinja::limits::has_earlier_rules;
 use crate::jinja::mutable::items;
 use crate::jinja::words;
 
@@ -63,8 +62,7 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
 
 /// Puts Python's spellings in place of those of the library.
 fn respelled(text: String, spellings: &[(&str, &str)]) -> Value {
-    let spellings = spellings.iter().filter(|_| !has_earlier_rules());
-    spellings.fold(text, |text, (library, python)| text.replace(library, python)).into()
+    spellings.iter().fold(text, |text, (library, python)| text.replace(library, python)).into()
 }
 
 fn on_texts(state: &State<'_, '_>, name: &str, value: &Value, args: &[Value]) -> Result<Value, Error> {
@@ -116,9 +114,6 @@ fn join(state: &mut State<'_, '_>, list: &Value, args: &[Value]) -> Result<Value
 
 /// The library drops the last newline.
 fn indent(state: &mut State<'_, '_>, value: &Value, args: &[Value]) -> Result<Value, Error> {
-    if has_earlier_rules() {
-        return library(state, "indent", value, args);
-    }
     let ([width, first, blank], value) = (bind(args, ["width", "first", "blank"])?, spelled(state, value)?);
     let (unit, repeats) = match width.0.as_ref().and_then(Value::as_str) {
         Some(unit) => (unit, 1),

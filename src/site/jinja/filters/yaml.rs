@@ -5,7 +5,6 @@ use minijinja::{Error, State};
 
 use super::arguments::charge_bytes;
 use crate::jinja::data::{Datum, fingerprint, invalid};
-use crate::jinja::limits::has_earlier_rules;
 use crate::jinja::words::{self, needs_quotes_in_yaml};
 
 /// Which words become booleans.
@@ -83,7 +82,7 @@ impl PlainData {
     fn marked(&self, marker: &str) -> serde_yaml::Value {
         match self {
             Self::Literal(text) => serde_yaml::from_str(text).unwrap_or_else(|_| text.as_str().into()),
-            Self::Text(text) if needs_quotes_in_yaml(text) && !has_earlier_rules() => format!("{marker}{text}").into(),
+            Self::Text(text) if needs_quotes_in_yaml(text) => format!("{marker}{text}").into(),
             Self::Word(text) | Self::Text(text) => text.as_str().into(),
             Self::List(items) => items.iter().map(|item| item.marked(marker)).collect(),
             Self::Map(pairs) => serde_yaml::Value::Mapping(

@@ -207,7 +207,6 @@ impl Parser<'_> {
             '^' if flags.is_multiline => Assertion::LineStart,
             '^' => Assertion::Start,
             '$' if flags.is_multiline => Assertion::LineEnd,
-            '$' if flags.ends_only_at_end => Assertion::End,
             '$' => Assertion::EndOrLastNewline,
             '\\' if self.skip("A") => Assertion::Start,
             '\\' if self.skip("Z") || self.skip("z") => Assertion::End,

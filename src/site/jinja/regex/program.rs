@@ -26,8 +26,6 @@ pub(in crate::jinja) struct RegexFlags {
     /// Blanks and comments in the pattern mean nothing.
     pub(in crate::jinja) is_verbose: bool,
     pub(in crate::jinja) is_ascii: bool,
-    /// `$` does not match before the last newline.
-    pub(in crate::jinja) ends_only_at_end: bool,
 }
 
 pub(super) type CharacterTest = fn(char) -> bool;

@@ -53,9 +53,8 @@ pub fn collectable(
             json!({"host": host, "type": type_name, "title": title, "parameters": parameters, "tags": params.texts("tags")}),
         )
     };
-    // Puppet refuses two exports of one resource. No hold covers a compilation, so an upgrade alone ends no such conflict.
-    let earlier = known.before_upgrade();
-    let is_gone = |host: &str| earlier.as_ref().unwrap_or(known).is_gone(host);
+    // Puppet refuses two exports of one resource.
+    let is_gone = |host: &str| known.is_gone(host);
     let all = || known.exports().filter(|export| export.kind == EXPORT_KIND);
     let of_members = all().filter(|export| !is_gone(export.host) && (export.host == own || is_trusted(export.host)));
     let taken: BTreeSet<_> = of_members.map(|export| export.name).collect();

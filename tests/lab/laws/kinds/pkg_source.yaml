@@ -77,13 +77,12 @@ cases:
   judge: candidate web
   prints: '2'
   pruned: {prints: ''}
-- name: a harmless pin of an earlier release
+- name: a pin of an earlier release moves
   before: |
     apply "pkg_source: [{name: it, url: '$SERVER/maker', suites: stable, key_file: $WWW/maker.asc}]"
     pin other db 'version 1' 700; pin 00-mgmt-it.pref web 'origin "127.0.0.1"' 900
     sed -i '1i # Written by mgmt, which undoes changes to this file.' /etc/apt/preferences.d/00-mgmt-it.pref
   declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/www/maker.asc, pin_priority: 900, pin_packages: web}
-  expect: same
   prints: debian/stable/main=500 maker/stable/main=500
   pruned: {prints: debian/stable/main=500}
 - name: two pins of an earlier release cover the distribution

@@ -219,16 +219,6 @@ impl DnfBackend {
         output.map(|output| parse_packages(&output.stdout).into_keys().collect()).unwrap_or_default()
     }
 
-    /// Whether installing this missing package relies on a sole provider, or on the removal of conflicting packages.
-    pub(super) async fn needs_substitution(&self, member: &PackageChange) -> Result<bool, Fault> {
-        if member.origin == PackageOrigin::Sources && self.available_versions(&[&member.name]).await?.is_empty() {
-            return Ok(self.providers(&member.name).await.len() == 1);
-        }
-        let members = std::slice::from_ref(member);
-        Ok(self.preview_installation(members, Conflicts::Fail).await.is_err()
-            && self.preview_installation(members, Conflicts::Remove).await.is_ok())
-    }
-
     /// The packages that a transaction would remove: those that new ones exclude or make obsolete, or all that need
     /// removed ones.
     pub(super) async fn preview(

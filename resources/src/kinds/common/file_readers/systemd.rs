@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Drift, Fault, FaultEffect, FixedIn,
-    PlannedEffect, RepairTarget, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Drift, Fault, FaultEffect, PlannedEffect,
+    RepairTarget, ReportedOnly, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::gates::rights;
 use mgmt_host::system::systemd::{ServiceManager, unit_files};
@@ -122,10 +122,6 @@ impl Drift for UnitFileDrift {
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         self.inner().map_or_else(Vec::new, Drift::planned_effects)
-    }
-
-    fn fixed_in(&self) -> Option<FixedIn> {
-        self.inner().map_or(Some(FixedIn::V0_4), Drift::fixed_in)
     }
 }
 

@@ -100,13 +100,11 @@ fn a_world_writable_copy_is_closed_with_an_upgrade_hold() {
         repair.to_string(),
         "d is world-writable, like its source, d/private is world-writable, like its source"
     );
-    assert_eq!(repair.fixed_in(), Some(mgmt_engine::resource::FixedIn::V0_3));
     assert_eq!(copy_with(&bench, &[("source_modes", "false")]), [0o755, 0o777, 0o666, 0o775]);
     assert_eq!(copy_with(&bench, &[]), [0o755, 0o755, 0o644, 0o775]);
 
     open_copy();
     bench.write("from/d/private", "changed");
-    assert_eq!(bench.pending_repair(&COPY).fixed_in(), None, "0.2.0 would also have repaired this tree");
     assert_eq!(copy_with(&bench, &[]), [0o755, 0o755, 0o644, 0o775]);
 
     bench.set_mode("to/d", 0o1777);

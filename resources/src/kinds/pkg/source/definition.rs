@@ -11,7 +11,7 @@ pub(super) const HEADER: &str = "# Written by mgmt, which undoes changes to this
 pub(super) const PINS_DIRECTORY: &str = "/etc/apt/preferences.d";
 /// Of two pins for a version, apt takes the first. So this name lets those of the host win.
 pub(super) const PIN_PREFIX: &str = "zzzz-mgmt-";
-/// Earlier releases have put their pins first.
+/// Hosts may still have pins of mgmt 0.1.0 under this name. A repair moves them.
 pub(super) const EARLY_PIN_PREFIX: &str = "00-mgmt-";
 
 #[derive(Debug, Clone, PartialEq)]

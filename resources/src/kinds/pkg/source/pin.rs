@@ -19,9 +19,13 @@ const DEFAULT_PRIORITY: i32 = 500;
 
 pub(super) struct ChosenPin {
     pub(super) text: String,
-    /// Whether it stays where an earlier release has written it.
-    pub(super) is_early: bool,
     pub(super) problem: Option<(ReportedOnly, String)>,
+}
+
+impl ChosenPin {
+    fn new(text: String) -> Self {
+        Self { text, problem: None }
+    }
 }
 
 enum Verdict {
@@ -39,7 +43,6 @@ pub(super) struct PinChoice<'a> {
     /// Whether the name of the server would select other sources too.
     needs_release: bool,
     present: Option<String>,
-    is_early: bool,
     others: PinFiles,
 }
 
@@ -55,12 +58,11 @@ impl<'a> PinChoice<'a> {
                 others.extend(read(&path)?.map(|contents| (name, contents)));
             }
         }
-        let [late, early] =
-            [PIN_PREFIX, EARLY_PIN_PREFIX].map(|prefix| others.remove(&format!("{prefix}{}.pref", source.name)));
-        let is_early = late.is_none() && early.is_some();
-        let present = late.or(early).map(String::from_utf8_lossy_owned);
+        let present = others.remove(&format!("{PIN_PREFIX}{}.pref", source.name)).map(String::from_utf8_lossy_owned);
+        // Their own resources move these pins.
+        others.retain(|name, _| !name.starts_with(EARLY_PIN_PREFIX));
         let needs_release = pin.selector.is_none() && sources.shares_server();
-        Ok(Some(Self { source, pin, needs_release, present, is_early, others }))
+        Ok(Some(Self { source, pin, needs_release, present, others }))
     }
 
     /// The text with the declared selector, or else with the server.
@@ -70,10 +72,6 @@ impl<'a> PinChoice<'a> {
             .selector
             .clone()
             .unwrap_or_else(|| format!("origin \"{}\"", server_of(&self.source.url)))])
-    }
-
-    pub(super) fn is_as_in_earlier_releases(&self) -> bool {
-        self.is_early && self.present == Some(self.plain_text())
     }
 
     /// Names the files whose pins count more.
@@ -100,14 +98,10 @@ impl<'a> PinChoice<'a> {
         self.may_reach_others() || self.precedence().is_some()
     }
 
-    fn chosen(&self, text: String, problem: Option<(ReportedOnly, String)>) -> ChosenPin {
-        ChosenPin { is_early: self.is_early && self.present.as_ref() == Some(&text), text, problem }
-    }
-
     /// The pin as far as it is known without the lists of the source.
     pub(super) fn presume(&self) -> Option<ChosenPin> {
-        if !self.needs_release || self.is_as_in_earlier_releases() {
-            return Some(self.chosen(self.plain_text(), None));
+        if !self.needs_release {
+            return Some(ChosenPin::new(self.plain_text()));
         }
         let present = self.present.as_ref()?;
         let selectors: Vec<_> = present
@@ -115,12 +109,12 @@ impl<'a> PinChoice<'a> {
             .filter_map(|line| line.strip_prefix("Pin: "))
             .filter(|it| it.starts_with("release "))
             .collect();
-        (!selectors.is_empty() && self.pin.text(selectors) == *present).then(|| self.chosen(present.clone(), None))
+        (!selectors.is_empty() && self.pin.text(selectors) == *present).then(|| ChosenPin::new(present.clone()))
     }
 
     /// The pin of a source that has no packages yet, and so no list that describes it. The first list corrects it.
     pub(super) fn without_packages(&self) -> ChosenPin {
-        self.chosen(self.pin.text([format!("release l=mgmt-{}-has-no-packages", self.source.name)]), None)
+        ChosenPin::new(self.pin.text([format!("release l=mgmt-{}-has-no-packages", self.source.name)]))
     }
 
     /// Lets apt judge. Fails if no pin fits, unless the host has it already. `None`: the lists of the source are needed.
@@ -128,56 +122,38 @@ impl<'a> PinChoice<'a> {
         if !self.needs_lists() {
             return Ok(self.presume());
         }
-        let before = view.policy(&self.others_without(&[EARLY_PIN_PREFIX])).await?;
+        let before = view.policy(&self.others).await?;
         let (lists, mut texts) = (before.lists_of(self.source), vec![self.plain_text()]);
         if lists.is_empty() {
             return Ok(self.presume());
         }
         let selectors: Option<BTreeSet<_>> = lists.iter().map(|list| list.selector(&self.source.suites)).collect();
         if let Some(selectors) = selectors.filter(|_| self.needs_release) {
-            // The pin of an earlier release stays for as long as it does no harm.
-            texts.insert(usize::from(self.is_as_in_earlier_releases()), self.pin.text(selectors));
+            texts.insert(0, self.pin.text(selectors));
         }
         let mut refusal = None;
         for text in &texts {
             match self.judge(view, &before, text).await? {
                 Verdict::Fits { warning } => {
-                    let mut chosen = self.chosen(text.clone(), warning.map(|why| (ReportedOnly::Warning, why)));
-                    chosen.is_early = chosen.is_early && (self.forbids() || !self.overrides_host(view, text).await?);
-                    return Ok(Some(chosen));
+                    let problem = warning.map(|why| (ReportedOnly::Warning, why));
+                    return Ok(Some(ChosenPin { text: text.clone(), problem }));
                 }
                 Verdict::Refused(severity, why) => refusal = refusal.or(Some((severity, why))),
             }
         }
         match self.present.clone().filter(|present| texts.contains(present)) {
-            Some(present) => Ok(Some(self.chosen(present, refusal))),
+            Some(present) => Ok(Some(ChosenPin { text: present, problem: refusal })),
             None => Err(Fault::new(refusal.map(|(_, why)| why).unwrap_or_default())),
         }
     }
 
-    fn others_without(&self, prefixes: &[&str]) -> PinFiles {
-        let mut files = self.others.clone();
-        files.retain(|name, _| !prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    fn added_to(&self, mut files: PinFiles, text: &str) -> PinFiles {
+        files.insert(format!("{PIN_PREFIX}{}.pref", self.source.name), text.into());
         files
-    }
-
-    fn added_to(&self, mut files: PinFiles, prefix: &str, text: &str) -> PinFiles {
-        files.insert(format!("{prefix}{}.pref", self.source.name), text.into());
-        files
-    }
-
-    /// Whether it makes a difference that the pin stands before those of the host.
-    async fn overrides_host(&self, view: &AptView, text: &str) -> Result<bool, Fault> {
-        let of_host = self.others_without(&[EARLY_PIN_PREFIX, PIN_PREFIX]);
-        let [early, late] = [EARLY_PIN_PREFIX, PIN_PREFIX].map(|prefix| self.added_to(of_host.clone(), prefix, text));
-        Ok(!of_host.is_empty() && view.policy(&early).await? != view.policy(&late).await?)
     }
 
     async fn judge(&self, view: &AptView, before: &Policy, text: &str) -> Result<Verdict, Fault> {
-        // Two pins of an earlier release for one server would each hide the reach of the other.
-        let recent = self.others_without(&[EARLY_PIN_PREFIX]);
-        let has_early_others = recent.len() < self.others.len();
-        let mut after = view.policy(&self.added_to(recent, PIN_PREFIX, text)).await?;
+        let after = view.policy(&self.added_to(self.others.clone(), text)).await?;
         if self.may_reach_others()
             && let Some(other) = view.foreign_change(self.source, before, &after).await?
         {
@@ -190,14 +166,8 @@ impl<'a> PinChoice<'a> {
             ));
         }
         let Some(precedence) = self.precedence() else { return Ok(Verdict::Fits { warning: None }) };
-        if self.forbids() && self.is_early && self.present.as_deref() == Some(text) {
-            // Such a pin stays in its place, because a move might lift the ban.
-            after = view.policy(&self.added_to(self.others.clone(), EARLY_PIN_PREFIX, text)).await?;
-        } else if has_early_others {
-            after = view.policy(&self.added_to(self.others.clone(), PIN_PREFIX, text)).await?;
-        }
         let without_main = AptView([&view.0[..], &["-oDir::Etc::preferences=/dev/null".to_owned()]].concat());
-        let alone = without_main.policy(&self.added_to(PinFiles::new(), PIN_PREFIX, text)).await?;
+        let alone = without_main.policy(&self.added_to(PinFiles::new(), text)).await?;
         let mut overruled = alone
             .lists_of(self.source)
             .into_iter()

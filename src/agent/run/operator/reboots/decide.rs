@@ -112,7 +112,7 @@ mod tests {
         RebootFacts {
             boot: "now",
             last: None,
-            request: Some(RebootRequest { uptime_s: 700, waits_for_sources: false, marker: None }),
+            request: Some(RebootRequest { uptime_s: 700, marker: None }),
             cooldown_s: 600,
             is_in_window: true,
             is_paused: false,

@@ -14,7 +14,6 @@ use crate::assemble::expand::write::write_document;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::document::Document;
-use crate::jinja::LanguageRules;
 use crate::known_exports::KnownExports;
 
 /// What may have changed since an expansion.
@@ -50,8 +49,7 @@ impl GraphSite {
         let (read_before, mut problems) = (inputs_read(), GraphProblems::for_file(&options.file));
         let (input, walk) =
             (self.input((options, &host), known_exports, kinds), TrailWalk { kind, trail, ..TrailWalk::default() });
-        let ExpandedFiles { mut pass, walk, is_stopped, .. } =
-            self.expand_roots(input, LanguageRules::Current, walk, &mut problems);
+        let ExpandedFiles { mut pass, walk, is_stopped, .. } = self.expand_roots(input, walk, &mut problems);
         // After a change in the mesh, nothing would begin to watch a further file.
         if is_stopped || problems.errors() > 0 || (kind == PassKind::Mesh && inputs_read() != read_before) {
             return None;

@@ -10,7 +10,7 @@ use mgmt_host::system::paths::{glob, normalize_path};
 use crate::assemble::convert;
 use crate::assemble::kinds::KindTable;
 use crate::document::{YamlNode, YamlValue};
-use crate::jinja::{LanguageRules, TemplateSet, run_bounded};
+use crate::jinja::{TemplateSet, run_bounded};
 use crate::secrets::is_secret_file;
 use crate::site_files::{
     KIND_MANIFEST, KINDS_FOLDER, ModuleSearch, SiteFiles, is_graph_directory, is_graph_member, list_directory,
@@ -68,7 +68,7 @@ impl NamedFiles {
     /// # Errors
     /// No thread can be started.
     pub fn with_includes_and_kinds(&self) -> std::io::Result<BTreeSet<PathBuf>> {
-        let (templates, _) = run_bounded(LanguageRules::Current, || self.follow_templates())?;
+        let (templates, _) = run_bounded(|| self.follow_templates())?;
         Ok(self.paths().chain(&self.kinds).chain(&templates).map(|path| normalize_path(path)).collect())
     }
 
@@ -78,7 +78,7 @@ impl NamedFiles {
     /// No thread can be started.
     pub fn problems(&self) -> std::io::Result<Vec<(PathBuf, GraphProblem)>> {
         let of_values = self.value_files.iter().filter_map(|path| Some((path.clone(), self.value_file_problem(path)?)));
-        let (_, of_templates) = run_bounded(LanguageRules::Current, || self.follow_templates())?;
+        let (_, of_templates) = run_bounded(|| self.follow_templates())?;
         Ok(self.missing.iter().cloned().chain(of_values).chain(of_templates).collect())
     }
 

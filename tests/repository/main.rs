@@ -1,10 +1,9 @@
-//! Checks of the repository itself: its layers, its rules of style, its words and its links.
+//! Checks of the repository itself: its rules of style, its links and its CI scripts.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
-mod layers;
+mod libraries;
 mod links;
 mod one_build;
 mod release;
 mod tidy;
-mod words;

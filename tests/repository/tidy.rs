@@ -25,6 +25,9 @@ const FILE_LINES_MAX: usize = 900;
 /// The most lines of a function.
 const FUNCTION_LINES_MAX: usize = 100;
 
+/// The most Rust files in a folder, without tests.
+const FOLDER_FILES_MAX: usize = 20;
+
 /// Exceptions, as `FILE` or `FILE FUNCTION` with the number of lines. They may not grow.
 const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 /// An exception must be lowered when it has shrunk by this many lines.
@@ -70,20 +73,20 @@ fn files() -> Vec<PathBuf> {
 }
 
 /// Rust files with their text.
-fn rust_sources() -> Vec<(String, String)> {
+pub(crate) fn rust_sources() -> Vec<(String, String)> {
     let rust = files().into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "rs"));
     rust.map(|path| (path.to_str().unwrap().to_owned(), fs::read_to_string(repository_root().join(&path)).unwrap()))
         .collect()
 }
 
 /// Whether a file is only there for tests and benches.
-fn is_test(path: &str) -> bool {
+pub(crate) fn is_test(path: &str) -> bool {
     let parts: Vec<_> = path.split('/').collect();
     parts.iter().any(|part| matches!(*part, "tests" | "benches" | "examples") || part.ends_with("tests.rs"))
 }
 
 /// The part of a file before its unit tests.
-fn without_unit_tests(text: &str) -> &str {
+pub(crate) fn without_unit_tests(text: &str) -> &str {
     text.split("#[cfg(test)]\nmod tests {").next().unwrap()
 }
 
@@ -189,6 +192,29 @@ fn program_code_does_not_unwrap() {
             assert!(!code.contains(".unwrap()"), "{path}:{}: expect(\"why it holds\"), or handle it", number + 1);
         }
     }
+}
+
+#[test]
+fn the_fleet_crate_never_prints() {
+    let prints =
+        |text: &str| ["stdout()", "stderr()", "print_message", ".print()"].iter().any(|call| text.contains(call));
+    let printing: Vec<_> = rust_sources().into_iter().filter(|(_, text)| prints(text)).map(|(path, _)| path).collect();
+    assert!(printing.contains(&"src/cli/console.rs".to_owned()));
+    let in_fleet: Vec<_> = printing.iter().filter(|path| path.starts_with("src/fleet/")).collect();
+    assert!(in_fleet.is_empty(), "leave the printing to the command line: {in_fleet:?}");
+}
+
+#[test]
+fn folders_stay_small() {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for (path, _) in rust_sources().into_iter().filter(|(path, _)| !is_test(path)) {
+        *counts.entry(path.rsplit_once('/').unwrap().0.to_owned()).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > FOLDER_FILES_MAX);
+    assert!(
+        counts.is_empty(),
+        "more than {FOLDER_FILES_MAX} files: make a folder of those that belong together: {counts:?}"
+    );
 }
 
 /// The functions of a file with their number of lines. The code is formatted, so a function ends at the next closing

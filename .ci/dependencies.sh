@@ -2,9 +2,8 @@
 # and could mistake those of another clone for current.
 # shellcheck shell=bash
 
-dependency_cache() {
-  echo "$CACHE/dependencies/$({ rustc --version && cat Cargo.toml Cargo.lock .cargo/config.toml; } | sha256sum | cut -c 1-16)"
-}
+# Cargo rebuilds only what a new lock file changes, so the kept set serves until the compiler or its flags change.
+dependency_cache() { echo "$CACHE/dependencies/$({ rustc --version && cat .cargo/config.toml; } | sha256sum | cut -c 1-16)"; }
 
 restore_dependencies() {
   local kept
@@ -18,7 +17,7 @@ restore_dependencies() {
 save_dependencies() {
   local kept copy tuple
   kept=$(dependency_cache)
-  [[ ! -d $kept ]] || return 0
+  ! cat Cargo.toml Cargo.lock | cmp --silent - "$kept/manifests" || return 0
   # Only the latest set is kept, because each takes over a gigabyte.
   rm -rf "${kept%/*}"
   mkdir -p "${kept%/*}"
@@ -28,5 +27,6 @@ save_dependencies() {
   # `cargo clean` needs the tag, and does not take the target from .cargo/config.toml.
   cargo clean --locked --quiet --workspace --target "$tuple" --target-dir "$copy"
   [[ -z $(find "$copy" -path '*/debug/build/mgmt*/*' -print -quit) ]] || die "cargo clean left workspace crates in $copy"
+  cat Cargo.toml Cargo.lock >"$copy/manifests"
   mv --no-target-directory "$copy" "$kept"
 }

@@ -1,10 +1,17 @@
-# What .ci/run and .ci/release share: the machine's packages, and test runs that cannot pass empty.
+# What .ci/run and .ci/release share: the machine's packages, the results file, and test runs that cannot pass empty.
 # shellcheck shell=bash
 
-# Tools and programs of old releases stay here between runs.
+# Tools, binaries and results stay here between runs.
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/mgmt-ci
 TARGET=${CARGO_TARGET_DIR:-$PWD/target}
 PATH=$PATH:$CACHE/tools/bin
+export MGMT_RESULTS=${MGMT_RESULTS:-$CACHE/results.txt}
+
+# A binary from elsewhere, or a variable such as MGMT_CASES, changes what a pass means. Such results get a scope of their own.
+overrides=$(env | sed -En '/^MGMT_(BASE|BIN|LAST_RELEASE|RESULTS)=/d; /^MGMT_/p' | sort)
+[[ ! -v MGMT_BIN ]] || overrides+=$(sha256sum <"$MGMT_BIN")
+# shellcheck disable=SC2034 # for the scripts that source this file
+SCOPE_SUFFIX=${overrides:+@$(sha256sum <<<"$overrides" | cut -c 1-12)}
 
 # Each commit explores other cases, and the same ones each time. Setting MGMT_SEED repeats the run of another commit.
 MGMT_SEED=${MGMT_SEED:-$((16#$(git rev-parse HEAD | cut -c 1-12)))}
@@ -25,14 +32,13 @@ run_tests() (
   grep -qE '^test result: ok\. [1-9]' "$log" || die "no test has run: cargo test $*"
 )
 
-# run_lab PROGRAM [ARGUMENTS OF THE TEST PROGRAM]
-# The lab gets a copy, because a build may replace the original while it runs.
-run_lab() (
-  copy=$TARGET/ci/lab-$$/mgmt
+# run_recorded BINARY [--again] SCOPE lab|program [ARGUMENTS OF THE TEST PROGRAM]
+# The tests get a copy of the binary, because a build may replace the original while they run.
+run_recorded() (
+  copy=$TARGET/ci/tests-$$/mgmt
   trap 'rm -rf "${copy%/*}"' EXIT
   install -D "$1" "$copy"
-  # The tests take slots from one pool. A test that waits for them needs a thread, but no processor.
-  MGMT_BIN=$copy run_tests --test lab -- --test-threads=200 "${@:2}"
+  MGMT_BIN=$copy .ci/results.py test "${@:2}"
 )
 
 # build_last_release [--dist]

@@ -1,6 +1,6 @@
 # Runs the README's two commands on each change, and .ci/check-host as root on Ubuntu and AlmaLinux.
 # A tag such as v0.2.0 also publishes the packages for both processors.
-# .ci/run and .ci/release are not run here: they need root on a Debian machine for tests. Both must pass before a tag.
+# .ci/run and the gate of .ci/release are not run here: they need root on a Debian machine for tests. Both must pass before a tag.
 name: CI
 
 on:

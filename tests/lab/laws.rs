@@ -25,7 +25,7 @@ use self::case::{Case, CaseFile, DeclaredState, Law, all_files, kind_files, load
 use self::host::LawHost;
 use self::layout::Layout;
 use self::roots::{Root, System};
-use self::selection::{DEBIAN_12, DEBIAN_13, ReleaseStage};
+use self::selection::{DEBIAN_12, DEBIAN_13, Round};
 use self::trial::Trial;
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::tools::requirements::{Requirement, print_result, require};
@@ -204,41 +204,41 @@ fn a_case_of_each_small_kind_keeps_the_laws() {
     assert_eq!(check_files(DEBIAN_12, selection::sample()), [""; 0], "MGMT_SEED={}", first_seed());
 }
 
-fn check_stage(stage: ReleaseStage, suite: &'static str) {
-    assert_eq!(check_files(suite, selection::for_release(stage, suite)), [""; 0], "MGMT_SEED={}", first_seed());
+fn check_round(round: Round, suite: &'static str) {
+    assert_eq!(check_files(suite, selection::for_release(round, suite)), [""; 0], "MGMT_SEED={}", first_seed());
 }
 
 #[test]
 #[ignore = "long: .ci/release setups"]
 fn cases_on_debian_12() {
-    check_stage(ReleaseStage::Gate, DEBIAN_12);
+    check_round(Round::First, DEBIAN_12);
 }
 
 #[test]
 #[ignore = "long: .ci/release setups"]
 fn cases_on_debian_13() {
-    check_stage(ReleaseStage::Gate, DEBIAN_13);
+    check_round(Round::First, DEBIAN_13);
 }
 
 #[test]
 #[ignore = "long: .ci/release other-setups"]
 fn other_cases_on_debian_12() {
-    check_stage(ReleaseStage::Extended, DEBIAN_12);
+    check_round(Round::Second, DEBIAN_12);
 }
 
 #[test]
 #[ignore = "long: .ci/release other-setups"]
 fn other_cases_on_debian_13() {
-    check_stage(ReleaseStage::Extended, DEBIAN_13);
+    check_round(Round::Second, DEBIAN_13);
 }
 
 /// `MGMT_PROFILE` limits the run to one profile.
-fn check_profiles(stage: ReleaseStage) {
+fn check_profiles(round: Round) {
     let only = std::env::var("MGMT_PROFILE").ok();
     let profiles = Profile::ALL.into_iter().filter(|profile| only.as_deref().is_none_or(|only| only == profile.name()));
     let (mut failures, mut case_count) = (Vec::new(), 0);
     for profile in profiles {
-        let files = selection::for_profile(stage, profile);
+        let files = selection::for_profile(round, profile);
         let kinds = Vec::from_iter(files.iter().map(|file| &*file.name));
         print_result(&format!("{}: {}", profile.name(), kinds.join(" ")));
         case_count += files.len();
@@ -252,19 +252,19 @@ fn check_profiles(stage: ReleaseStage) {
 #[test]
 #[ignore = "long: .ci/release profiles"]
 fn cases_on_profiles() {
-    check_profiles(ReleaseStage::Gate);
+    check_profiles(Round::First);
 }
 
 #[test]
 #[ignore = "long: .ci/release other-profiles"]
 fn other_cases_on_profiles() {
-    check_profiles(ReleaseStage::Extended);
+    check_profiles(Round::Second);
 }
 
 #[test]
 fn a_broken_helper_fails_the_check_of_each_small_library_kind() {
     let mut files = selection::for_broken_helpers();
-    // The quickest kind never rotates, so that the test always checks something.
+    // The quickest kind is never left out, so that the test always checks something.
     files.retain(|file| selection::is_due_for_each_commit(file) || file.name == "password");
     assert_eq!(run_files(System::Debian(DEBIAN_12), &files, check_helpers), [""; 0]);
 }

@@ -172,7 +172,7 @@ fn rpm(host: &SystemdHost, name: &str, version: &str, more: &str) {
 }
 
 #[test]
-#[ignore = "long: .ci/release lab"]
+#[ignore = "long: .ci/release other-lab"]
 fn dnf_installs_updates_and_removes() {
     needs!(HEAVY, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     check_dnf(&with_dnf());

@@ -98,7 +98,7 @@ fn a_person_who_left_cannot_log_in() {
 }
 
 #[test]
-#[ignore = "long: .ci/release lab"]
+#[ignore = "long: .ci/release other-lab"]
 fn prometheus_finds_a_new_host() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let site = SiteHosts::boot(
@@ -114,7 +114,7 @@ fn prometheus_finds_a_new_host() {
 }
 
 #[test]
-#[ignore = "long: .ci/release lab"]
+#[ignore = "long: .ci/release other-lab"]
 fn every_wireguard_host_reaches_every_other() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let names = ["web1", "web2", "db1"];
@@ -134,7 +134,7 @@ fn every_wireguard_host_reaches_every_other() {
 }
 
 #[test]
-#[ignore = "long: .ci/release lab"]
+#[ignore = "long: .ci/release other-lab"]
 fn a_migration_runs_once_for_each_environment() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let names = ["prod-front1", "prod-app1", "prod-app2", "staging-app1"];
@@ -195,7 +195,7 @@ fn provide_docker(host: &SystemdHost) {
 }
 
 #[test]
-#[ignore = "long: .ci/release lab"]
+#[ignore = "long: .ci/release other-lab"]
 fn the_nine_roles_work_and_change_nothing_in_a_second_run() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, &[Requirement::Program("gpg", "gnupg")]);
     let packages = "chrony tzdata cron openssh-server haproxy nginx prometheus-node-exporter fail2ban python3-systemd \

@@ -1,5 +1,5 @@
-//! Chooses the cases of each run: a sample for every commit, each case once for the release gate, and the rest for the
-//! extended checks.
+//! Chooses the cases of each run: a sample for every commit, each case once in a first round, and the rest in a
+//! second one.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,11 @@ pub(super) const DEBIAN_13: &str = "trixie";
 const SUITES: [&str; 2] = [DEBIAN_12, DEBIAN_13];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReleaseStage {
-    Gate,
-    Extended,
+pub(super) enum Round {
+    /// The parts `setups` and `profiles` of `.ci/release`.
+    First,
+    /// The parts `other-setups` and `other-profiles`.
+    Second,
 }
 
 fn seed() -> usize {
@@ -35,7 +37,6 @@ pub(super) fn is_due_for_each_commit(file: &CaseFile) -> bool {
 pub(super) fn sample() -> Vec<CaseFile> {
     let mut files: Vec<_> = kind_files().iter().map(|name| load_file(name)).collect();
     files.retain(is_due_for_each_commit);
-    // Scrambled, because the same seed decides which kinds are skipped.
     let mut random = Random::new(first_seed());
     for file in &mut files {
         let chosen = random.below(file.cases.len());
@@ -44,20 +45,20 @@ pub(super) fn sample() -> Vec<CaseFile> {
     files
 }
 
-/// The cases that a stage runs on one Debian release. `MGMT_CASES` overrides the choice.
-pub(super) fn for_release(stage: ReleaseStage, suite: &str) -> Vec<CaseFile> {
-    std::env::var("MGMT_CASES").map_or_else(|_| by_seed(stage, suite, seed()), |list| named(&list))
+/// The cases that a round runs on one Debian release. `MGMT_CASES` overrides the choice.
+pub(super) fn for_release(round: Round, suite: &str) -> Vec<CaseFile> {
+    std::env::var("MGMT_CASES").map_or_else(|_| by_seed(round, suite, seed()), |list| named(&list))
 }
 
-/// The gate runs each file on one release, and only one case of a file that needs emulation.
-fn by_seed(stage: ReleaseStage, suite: &str, seed: usize) -> Vec<CaseFile> {
+/// The first round runs each file on one release, and only one case of a file that needs emulation.
+fn by_seed(round: Round, suite: &str, seed: usize) -> Vec<CaseFile> {
     let mut files: Vec<_> = all_files().iter().map(|name| load_file(name)).collect();
     for (number, file) in files.iter_mut().enumerate() {
-        let gate_suite = file.only_on.as_deref().unwrap_or(SUITES[(number ^ seed) % SUITES.len()]);
+        let first_suite = file.only_on.as_deref().unwrap_or(SUITES[(number ^ seed) % SUITES.len()]);
         let emulated_case = file.cases[seed % file.cases.len()].name.clone();
         file.cases.retain(|case| {
-            let is_in_gate = suite == gate_suite && (file.root != Root::Kernel || case.name == emulated_case);
-            is_in_gate == (stage == ReleaseStage::Gate)
+            let is_in_first = suite == first_suite && (file.root != Root::Kernel || case.name == emulated_case);
+            is_in_first == (round == Round::First)
         });
     }
     files.retain(|file| !file.cases.is_empty());
@@ -80,9 +81,9 @@ pub(super) fn for_broken_helpers() -> Vec<CaseFile> {
     LIBRARY.iter().map(choose).collect()
 }
 
-/// The cases that a stage runs on one profile. `MGMT_CASES` overrides the choice.
-pub(super) fn for_profile(stage: ReleaseStage, profile: Profile) -> Vec<CaseFile> {
-    let Ok(list) = std::env::var("MGMT_CASES") else { return profile_sample(stage, profile, first_seed()) };
+/// The cases that a round runs on one profile. `MGMT_CASES` overrides the choice.
+pub(super) fn for_profile(round: Round, profile: Profile) -> Vec<CaseFile> {
+    let Ok(list) = std::env::var("MGMT_CASES") else { return profile_sample(round, profile, first_seed()) };
     let mut files = named(&list);
     files.retain_mut(|file| keep_applicable(file, profile));
     files
@@ -97,17 +98,17 @@ fn keep_applicable(file: &mut CaseFile, profile: Profile) -> bool {
     !file.cases.is_empty()
 }
 
-/// Each profile gets one case of each kind that applies to it. For each kind, the seed puts one profile into the gate.
-fn profile_sample(stage: ReleaseStage, profile: Profile, seed: u64) -> Vec<CaseFile> {
+/// Each profile gets one case of each kind that applies to it. For each kind, the seed puts one profile into the first round.
+fn profile_sample(round: Round, profile: Profile, seed: u64) -> Vec<CaseFile> {
     let mut chosen = Vec::new();
     for (number, name) in (0..).zip(kind_files()) {
         let mut random = Random::new(scramble(seed) ^ number);
         let mut runs = Vec::from_iter(Profile::ALL.map(|profile| (profile, load_file(&name))));
         runs.retain_mut(|(profile, file)| keep_applicable(file, *profile));
-        let in_gate = random.below(runs.len().max(1));
+        let in_first = random.below(runs.len().max(1));
         for (position, (its_profile, mut file)) in runs.into_iter().enumerate() {
             file.cases = vec![file.cases.swap_remove(random.below(file.cases.len()))];
-            if its_profile == profile && (position == in_gate) == (stage == ReleaseStage::Gate) {
+            if its_profile == profile && (position == in_first) == (round == Round::First) {
                 chosen.push(file);
             }
         }
@@ -127,34 +128,34 @@ fn named(list: &str) -> Vec<CaseFile> {
 }
 
 #[test]
-fn the_gate_runs_each_case_once_and_the_extended_checks_run_the_rest() {
+fn the_first_round_runs_each_case_once_and_the_second_the_rest() {
     let count = |runs: &[Vec<CaseFile>], file: &str, case: &str| {
         let files = runs.iter().flatten().filter(|chosen| chosen.name == file);
         files.flat_map(|chosen| &chosen.cases).filter(|chosen| chosen.name == case).count()
     };
-    let gate = SUITES.map(|suite| by_seed(ReleaseStage::Gate, suite, seed()));
-    let extended = SUITES.map(|suite| by_seed(ReleaseStage::Extended, suite, seed()));
+    let first = SUITES.map(|suite| by_seed(Round::First, suite, seed()));
+    let second = SUITES.map(|suite| by_seed(Round::Second, suite, seed()));
     for file in all_files().iter().map(|name| load_file(name)) {
-        let mut cases_in_gate = 0;
+        let mut cases_in_first = 0;
         for case in &file.cases {
-            let in_gate = count(&gate, &file.name, &case.name);
-            let in_extended = count(&extended, &file.name, &case.name);
-            assert!(in_gate <= 1 && in_gate + in_extended == SUITES.len(), "{}/{}", file.name, case.name);
-            cases_in_gate += in_gate;
+            let in_first = count(&first, &file.name, &case.name);
+            let in_second = count(&second, &file.name, &case.name);
+            assert!(in_first <= 1 && in_first + in_second == SUITES.len(), "{}/{}", file.name, case.name);
+            cases_in_first += in_first;
         }
-        assert_eq!(cases_in_gate, if file.root == Root::Kernel { 1 } else { file.cases.len() }, "{}", file.name);
+        assert_eq!(cases_in_first, if file.root == Root::Kernel { 1 } else { file.cases.len() }, "{}", file.name);
     }
 }
 
 #[test]
-fn the_gate_runs_each_kind_on_one_profile_and_the_extended_checks_on_the_others() {
-    let kinds_of = |stage| Profile::ALL.map(|profile| profile_sample(stage, profile, first_seed()));
-    let (gate, extended) = (kinds_of(ReleaseStage::Gate), kinds_of(ReleaseStage::Extended));
+fn the_first_round_runs_each_kind_on_one_profile_and_the_second_on_the_others() {
+    let kinds_of = |round| Profile::ALL.map(|profile| profile_sample(round, profile, first_seed()));
+    let (first, second) = (kinds_of(Round::First), kinds_of(Round::Second));
     for name in kind_files() {
         let count = |files: &[CaseFile]| files.iter().filter(|file| file.name == name).count();
         let applies = Profile::ALL.map(|profile| usize::from(keep_applicable(&mut load_file(&name), profile)));
-        let runs = [0, 1, 2, 3].map(|profile| count(&gate[profile]) + count(&extended[profile]));
+        let runs = [0, 1, 2, 3].map(|profile| count(&first[profile]) + count(&second[profile]));
         assert_eq!(runs, applies, "{name}");
-        assert_eq!(gate.iter().map(|files| count(files)).sum::<usize>(), usize::from(applies.contains(&1)), "{name}");
+        assert_eq!(first.iter().map(|files| count(files)).sum::<usize>(), usize::from(applies.contains(&1)), "{name}");
     }
 }

@@ -30,6 +30,9 @@ cases:
   result: "  b\n"
 - template: "{{ 'a1'|regex_replace('([[:alpha:]])', '\\1-') }} {{ 'a b'|regex_replace('\\bb', 'c') }}"
   result: a-1 a c
+# Python's results, from which regex libraries differ: see decision 21.
+- template: "{{ '1.20'|regex_replace('([0-9]*[.]?)+', '<\\\\1>') }} {{ 'm² Mu\u0308ller'|regex_findall('\\\\w+')|join(',') }}"
+  result: <><> m²,Mu,ller
 - template: "{% macro exists(x) %}own{% endmacro %}{{ exists(1) }}"
   result: own
 - template: "{{ exists('/') }} {{ exists('/nowhere/at/all') }} {{ required != omit }}"

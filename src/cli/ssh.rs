@@ -31,7 +31,7 @@ pub(super) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
     }
     let site = read_site(&args.source, &args.host_dir, &args.remote)?;
     let options = [graph_options(&args.source, common.no_autoedges), part_options(&args.source)?].concat();
-    let mut limits = Vec::from_iter(common.sema.and_then(|count| count.0).map(|count| format!("--sema={count}")));
+    let mut limits = Vec::from_iter(common.sema.map(|count| format!("--sema={count}")));
     limits.extend(common.max_runtime.map(|time| format!("--max-runtime={}", time.as_secs_f64())));
     let console = StandardStreams::new(args.output);
     let choices = ApplyChoices { limits: &limits, verification: &args.verification, yes: args.yes };
@@ -56,8 +56,7 @@ fn read_site(source: &GraphSourceArgs, host_dir: &HostDirArgs, remote: &SshRunAr
         return usage("--ssh does not support Puppet code: convert it with `mgmt import`, or run it on the host");
     }
     refuse_host_dir(host_dir)?;
-    let given =
-        source.yaml_file.as_ref().or(source.file.as_ref()).or(source.graph.as_ref()).map_or(path, AsRef::as_ref);
+    let given = source.file.as_ref().or(source.graph.as_ref()).map_or(path, AsRef::as_ref);
     SentSite::read(given, path, remote.root.as_deref())
 }
 

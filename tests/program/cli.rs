@@ -140,32 +140,23 @@ fn unwritable_output_exits_with_74_and_a_closed_pipe_does_not() {
 }
 
 #[test]
-fn old_spellings_still_work() {
+fn documented_spellings_of_the_original_work() {
     let bench = bench(&[("g.yaml", GOOD)]);
     let ok = |line: &str| {
         let ended = bench.mgmt(line.split_whitespace());
         assert_eq!(ended.code, 0, "{line}: {ended:?}");
         assert_eq!(bench.read("a"), "x", "{line}");
         std::fs::remove_file(bench.path("a")).unwrap();
-        ended
     };
     ok("run --file g.yaml --converged-timeout=0");
     ok("run -f g.yaml --converged-timeout=0");
     ok("run --yaml g.yaml --converged-timeout=0");
-    ok("run yaml g.yaml --converged-timeout=0");
-    ok("run yaml g.yaml --converger-timeout 0 --converged-exit");
     ok("apply --file g.yaml");
-    let without = "--no-server --no-pgp --prometheus --prometheus-listen 127.0.0.1:0 --ideal-cluster-size 3 \
-                   --client-urls http://127.0.0.1:2379 --server-urls http://127.0.0.1:2380";
-    let ended = ok(&format!("run g.yaml --converged-timeout 0 {without}"));
-    assert!(ended.err.contains("no effect here: ") && ended.err.contains("--no-server"), "{}", ended.err);
+    ok("run g.yaml --converged-timeout 0 --prometheus --prometheus-listen 127.0.0.1:0");
     ok("run g.yaml --converged-timeout 0 --converger-status-file status");
     let told = bench.read("status");
     assert!(told.ends_with("true\n") && told.lines().all(|line| line == "true" || line == "false"), "{told:?}");
-    ok("r yaml --yaml g.yaml -t 0 --sema=-1 -g graph.dot");
-    ok("run g.yaml --converged-timeout 0 --allow-tmp-prefix --no-autogroup --no-raise-limits --no-stream-watch \
-        --no-deploy-watch --peer-urls http://127.0.0.1:2380 --advertise-client-urls http://127.0.0.1:2379 \
-        --advertise-server-urls http://127.0.0.1:2380 --pgp-identity x --pgp-key-path /x");
+    ok("run --file g.yaml --converged-timeout=0 --graphviz=graph.dot");
     let empty = bench.mgmt(["run", "empty", "--converged-timeout=0"]);
     assert_eq!(empty.code, 0, "{empty:?}");
 }
@@ -543,7 +534,6 @@ fn words_of_other_tools_lead_to_the_right_command() {
         ("apply --dry-run g.yaml", "mgmt plan"),
         ("deploy site --dry-run", "mgmt deploy DIR --plan"),
         ("apply -n g.yaml", "mgmt plan"),
-        ("run lang h.mcl", "write the graph in YAML"),
         ("run h.mcl", "write the graph in YAML"),
         ("validate h.mcl", "write the graph in YAML"),
         ("graph -o a.png g.yaml", "dot -Tpng"),

@@ -145,7 +145,7 @@ fn advice_names_the_service() {
     let directory = with_first_graph();
     directory.mgmt(["plan"]).shows(64, &["/etc/mgmt/graph.d"]);
     directory.mgmt(["start"]).shows(64, &["systemctl start mgmt"]);
-    for command in ["status", "events -f", "events -F"] {
+    for command in ["status", "events -f"] {
         directory.mgmt(command.split(' ')).shows(69, &["systemctl start mgmt"]);
     }
     assert!(directory.mgmt(["doctor"]).out.contains("`systemctl start mgmt`"));

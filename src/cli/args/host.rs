@@ -342,7 +342,7 @@ pub struct EventsArgs {
     #[arg(long, visible_alias = "tail", value_name = "N")]
     pub last: Option<usize>,
     /// Keep showing new events until ^C
-    #[arg(short, long, short_alias = 'F')]
+    #[arg(short, long)]
     pub follow: bool,
     /// Show only this host's events, not the whole mesh's
     #[arg(long)]

@@ -15,7 +15,7 @@ use crate::cli::print::OutputArgs;
 #[command(next_help_heading = "Mesh")]
 pub struct MeshArgs {
     /// Members to join, or with --expect the bootstrap hosts: HOST or HOST:PORT, comma separated or repeated
-    #[arg(long, short_alias = 's', visible_alias = "seed", value_name = "ADDRESSES", value_delimiter = ',')]
+    #[arg(long, visible_alias = "seed", value_name = "ADDRESSES", value_delimiter = ',')]
     pub seeds: Vec<String>,
     /// Listen for other hosts on ADDRESS [default: loopback, any port; with --seeds all addresses, port 6468]
     #[arg(long, value_name = "ADDRESS")]

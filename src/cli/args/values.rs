@@ -10,15 +10,8 @@ pub(crate) use mgmt_mesh::discovery::seeds::parse_listen_address;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OptionalSeconds(pub Option<Duration>);
 
-/// A number of at least 1, or no limit (`None`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OptionalCount(pub Option<NonZeroU32>);
-
-pub(crate) fn parse_optional_count(text: &str) -> Result<OptionalCount, String> {
-    match text.trim() {
-        "-1" => Ok(OptionalCount(None)),
-        text => text.parse().map(|count| OptionalCount(Some(count))).map_err(|_| "expected 1 or more".to_owned()),
-    }
+pub(crate) fn parse_count(text: &str) -> Result<NonZeroU32, &'static str> {
+    text.trim().parse().map_err(|_| "expected 1 or more")
 }
 
 pub(crate) fn parse_optional_seconds(text: &str) -> Result<OptionalSeconds, String> {

@@ -18,7 +18,7 @@ use mgmt_mesh::discovery::seeds::parse_seeds;
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags, read_secret};
 use mgmt_store::model::record::FeatureLevels;
 
-use crate::cli::args::original::OriginalVariables;
+use crate::cli::args::original::{OriginalVariables, ignored_variables};
 use crate::cli::args::values::{OptionalSeconds, parse_listen_address};
 use crate::cli::args::{self, mesh as args_mesh};
 use crate::cli::graph::{source, source_code};
@@ -41,12 +41,9 @@ pub fn run(
     let timer_divisor = TimerDivisor::from_environment()?;
     args.common.max_runtime = args.common.max_runtime.or(variables.max_runtime);
     args.no_network |= variables.no_network;
-    let ignored = args.obsolete.given();
+    let ignored = ignored_variables();
     if !ignored.is_empty() {
         tracing::warn!("ignored, because they have no effect here: {}", ignored.join(", "));
-    }
-    if args.graphviz_filter.is_some() {
-        tracing::warn!("ignoring --graphviz-filter: the file is written in dot format, and no program is run on it");
     }
     let (mut source, host_dir, mut options, state) =
         source::prepare_run(&args.source, &args.host_dir, &args.common, None)?;
@@ -142,11 +139,9 @@ fn etcd_settings(args: &args::RunArgs, transient: bool) -> Result<EtcdSettings, 
 /// How long the graph must be idle to count as converged, and whether to exit then.
 fn exit_condition(args: &args::RunArgs, variables: &OriginalVariables) -> (Duration, bool) {
     // An option counts more than any variable, also if it is -1.
-    let from_options = args.converged_timeout.map(|timeout| (timeout, !args.converged_timeout_no_exit));
-    let old_option = args.converger_timeout.map(|timeout| (timeout, args.converged_exit));
-    let from_variable = variables.converged_timeout.map(|timeout| (timeout, !args.converged_timeout_no_exit));
-    let old_variable = variables.converger_timeout.map(|timeout| (timeout, args.converged_exit));
-    match from_options.or(old_option).or(from_variable).or(old_variable) {
+    let timeout = args.converged_timeout.or(variables.converged_timeout).map(|timeout| (timeout, true));
+    let older_name = variables.converger_timeout.map(|timeout| (timeout, args.converged_exit));
+    match timeout.or(older_name) {
         Some((OptionalSeconds(Some(timeout)), exit)) => (timeout, exit),
         _ => (Duration::ZERO, false),
     }

@@ -33,37 +33,31 @@ use crate::cli::args;
 use crate::cli::logging::NOTE;
 
 impl args::GraphSourceArgs {
-    /// The graph that the arguments name: `FILE`, `yaml FILE`, `empty` or `--file FILE`.
+    /// The graph that the arguments name: `FILE`, `empty` or `--file FILE`.
     ///
     /// # Errors
     /// The arguments name no graph, or more than one.
     pub fn resolve(&self) -> Result<GraphSource, Failure> {
         let usage = |text: &str| Err(Failure::new(Exit::Usage, text));
         match (&self.puppet.puppet, self.graph.as_deref(), &self.file) {
-            (Some(code), None | Some("puppet"), None) if self.yaml_file.is_none() => {
-                return Ok(GraphSource::File(code.clone()));
-            }
+            (Some(code), None, None) => return Ok(GraphSource::File(code.clone())),
             (Some(_), ..) => return usage("more than one graph given: specify either a file or --puppet"),
             (None, Some(code), None) if SourceCode::is_at(code.as_ref()) => {
                 return Ok(GraphSource::File(code.into()));
             }
             (None, ..) => {}
         }
-        if let Some(file) = [&self.graph, &self.yaml_file, &self.file].into_iter().flatten().find(|file| is_mcl(file)) {
-            return Err(other_language(file));
+        for file in [&self.graph, &self.file].into_iter().flatten() {
+            check_language(file)?;
         }
-        match (self.graph.as_deref(), self.yaml_file.as_deref(), self.file.as_deref()) {
-            (Some("empty"), None, None) => Ok(GraphSource::Empty),
-            (Some("yaml"), None, None) => usage("no graph given: use `mgmt run yaml FILE`"),
-            (Some("yaml"), None, Some(file))
-            | (Some("yaml"), Some(file), None)
-            | (Some(file), None, None)
-            | (None, None, Some(file)) => Ok(GraphSource::File(graph_path(file.as_ref()))),
-            (None, None, None) => usage(
+        match (self.graph.as_deref(), self.file.as_deref()) {
+            (Some("empty"), None) => Ok(GraphSource::Empty),
+            (Some(file), None) | (None, Some(file)) => Ok(GraphSource::File(graph_path(file.as_ref()))),
+            (None, None) => usage(
                 "no graph given: specify a file or directory, such as /etc/mgmt/graph.d, which the agent reads. `mgmt \
                  init DIR` creates a starter graph, and `mgmt run empty` runs without a graph",
             ),
-            _ => usage("more than one graph given: specify a single file"),
+            (Some(_), Some(_)) => usage("more than one graph given: specify a single file"),
         }
     }
 
@@ -95,11 +89,8 @@ pub fn agent_graph(service: &ServiceView) -> Result<PathBuf, Failure> {
     Ok(graph)
 }
 
-/// Whether this is a program in the language of the original mgmt, or the word that stands before one.
+/// Whether this is a program in the language of the original mgmt.
 fn is_mcl(file: &str) -> bool {
-    if ["lang", "puppet", "langpuppet"].contains(&file) {
-        return !Path::new(file).exists();
-    }
     file.ends_with(".mcl") && !mgmt_site::document::is_graph_file(Path::new(file))
 }
 
@@ -157,16 +148,12 @@ pub fn prepare_run(
         ServiceView::find(host_dir_args)?.complete(Some(graph), &mut options.site);
     }
     options.noop = common.noop;
-    options.parallel_max = common.sema.and_then(|count| count.0);
+    options.parallel_max = common.sema;
     options.no_autoedge = common.no_autoedges;
     let state = if common.tmp_prefix {
         LockedHostDir::temporary(&mut host_dir)?
     } else {
         match LockedHostDir::acquire(&host_dir, subdirectory) {
-            Err(failure) if common.allow_tmp_prefix && failure.exit == Exit::CannotCreate => {
-                tracing::warn!("{failure}; using a temporary directory");
-                LockedHostDir::temporary(&mut host_dir)?
-            }
             Err(failure) if subdirectory.is_none() && failure.exit == Exit::TryAgain => {
                 return Err(failure.with_hint(
                     "To have a running agent manage this graph instead, run `mgmt apply FILE --agent`, or copy the \

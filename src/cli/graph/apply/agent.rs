@@ -131,7 +131,7 @@ fn site_graph(args: &ApplyArgs) -> Result<PathBuf, Failure> {
         (common.noop, "--noop", "for a dry run, use `mgmt plan`, or set `noop: true` in /etc/mgmt/agent.yaml"),
         (common.no_autoedges, "--no-autoedges", "set `meta: {autoedge: false}` on the resources"),
         (common.sema.is_some(), "--sema", "set `meta: {sema: [NAME]}` on the resources"),
-        (common.tmp_prefix || common.allow_tmp_prefix, "--tmp-prefix", WITHOUT_AGENT),
+        (common.tmp_prefix, "--tmp-prefix", WITHOUT_AGENT),
         (common.graphviz.is_some(), "--graphviz", "draw the graph with `mgmt graph`"),
     ];
     let usage = |message: String| Err(Failure::new(Exit::Usage, message));

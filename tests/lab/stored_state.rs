@@ -4,6 +4,7 @@
 
 #[path = "../program/stored_state/archives.rs"]
 mod archives;
+mod disks;
 mod output;
 
 use std::fs;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_testkit::process::copy_program;
 use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::etcd::endpoint::when_available;
@@ -115,7 +117,9 @@ impl RunningSiteMesh {
     }
 
     /// Starts the agent without a mesh, which got its site from `apply --agent`, and gives it a new version.
-    fn check_agent_with_copied_site(&self) {
+    ///
+    /// `drift_pid` is the process that its history blames for a drift. `versions` are the results of its applies.
+    fn check_agent_with_copied_site(&self, drift_pid: u32, versions: &[&str]) {
         let root = self.mesh.root.join("handed");
         let mut host = HostRecipe::new(&root.join("p"), "handed");
         host.launcher.clone_from(&self.launcher);
@@ -127,12 +131,23 @@ impl RunningSiteMesh {
         let mut agents = HostProcesses::default();
         let is_repaired = || fs::read_to_string(root.join("files/stays")).is_ok_and(|text| text == "copied\n");
         agents.start(host.clone()).process().wait_until("the stored site is enforced", is_repaired);
-        host.run_command(["who", &self.stored_path("handed/files/stays"), "--json"]).shows(0, &[r#""pid": 548"#]);
+        host.run_command(["who", &self.stored_path("handed/files/stays"), "--json"])
+            .shows(0, &[&format!(r#""pid": {drift_pid}"#)]);
+        let listed = host.run_command(["rollback", "--list", "--json"]).expect_code(0).out;
+        let listed: Value = serde_json::from_str(&listed).unwrap();
+        let results: Vec<_> = listed["versions"].as_array().unwrap().iter().map(|it| it["result"].clone()).collect();
+        assert_eq!(results, versions);
 
         remove_marked_resources(&root.join("site/graph.yaml"));
         host.run_command(["apply", &self.stored_path("handed/site"), "--agent", "--yes"]).expect_code(0);
         assert!(!root.join("files/made").exists());
         assert!(root.join("etc/site.before-1/graph.yaml").exists(), "a site without a record is kept");
+    }
+
+    /// An application wrote a file into the directory of an `archive` resource.
+    fn check_file_in_archive(&self) {
+        let read = |name| fs::read_to_string(self.mesh.root.join("handed/files/app").join(name)).unwrap();
+        assert_eq!(["app", "upload"].map(read), ["v1\n", "upload\n"]);
     }
 
     fn check_rollback(&mut self) {
@@ -156,36 +171,47 @@ fn agents_of_format_2_repair_their_files_and_roll_back() {
 }
 
 #[test]
-fn agents_of_format_3_repair_their_files_answer_as_before_and_roll_back() {
+fn agents_of_format_3_repair_their_files_and_roll_back() {
     needs!(LIGHT, NETWORK_NEEDS);
     let mut running = RunningSiteMesh::start_and_repair(3, &FILES_SINCE_FORMAT_3);
     running.check_etcd_key(156);
-    output::FORMAT_3.check(&running.mesh.agents[0], None);
     running.check_rollback();
     running.check_application_data();
 }
 
 #[test]
-fn agents_of_format_4_repair_their_files_prune_answer_as_before_and_roll_back() {
+fn agents_of_format_4_repair_their_files_prune_and_roll_back() {
     needs!(LIGHT, NETWORK_NEEDS);
     let mut running = RunningSiteMesh::start_and_repair(4, &FILES_SINCE_FORMAT_3);
     running.check_etcd_key(162);
     running.check_large_value();
-    let solo = running.check_ledger_and_unfinished_command();
-    output::FORMAT_4.check(&running.mesh.agents[0], Some(&solo));
+    running.check_ledger_and_unfinished_command();
     running.check_rollback();
     running.check_application_data();
 }
 
 #[test]
-fn agents_of_format_5_repair_their_files_prune_answer_as_before_and_roll_back() {
+fn agents_of_format_5_repair_their_files_prune_and_roll_back() {
     needs!(LIGHT, NETWORK_NEEDS);
     let mut running = RunningSiteMesh::start_and_repair(5, &FILES_SINCE_FORMAT_3);
     running.check_etcd_key(158);
     running.check_large_value();
+    running.check_ledger_and_unfinished_command();
+    running.check_agent_with_copied_site(548, &[]);
+    running.check_rollback();
+    running.check_application_data();
+}
+
+#[test]
+fn agents_of_format_6_repair_their_files_prune_answer_as_before_and_roll_back() {
+    needs!(LIGHT, NETWORK_NEEDS);
+    let mut running = RunningSiteMesh::start_and_repair(6, &FILES_SINCE_FORMAT_3);
+    running.check_etcd_key(155);
+    running.check_large_value();
     let solo = running.check_ledger_and_unfinished_command();
-    running.check_agent_with_copied_site();
-    output::FORMAT_5.check(&running.mesh.agents[0], Some(&solo));
+    running.check_agent_with_copied_site(579, &["verified", "verified", "rolled-back"]);
+    running.check_file_in_archive();
+    output::check_fields(&running.mesh.agents[0], &solo);
     running.check_rollback();
     running.check_application_data();
 }

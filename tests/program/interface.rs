@@ -1,16 +1,20 @@
-//! Every verb, option and key of a resource that an earlier release offered is still accepted.
+//! Every verb, option and key of a resource that the last release offered is still accepted.
 
 use clap::{Command, CommandFactory as _};
 use mgmt::cli::args::CliArgs;
 use mgmt_testkit::directory::ProgramDirectory;
 use serde_json::Value;
 
-/// For each release: lines of `verb WORD…`, `option WORD… --NAME` and `key KIND NAME`, and their number.
-const OFFERED: [(&str, usize); 4] = [
-    (include_str!("../golden/interface-v2.txt"), 973),
-    (include_str!("../golden/interface-v3.txt"), 2127),
-    (include_str!("../golden/interface-v4.txt"), 2189),
-    (include_str!("../golden/interface-v5.txt"), 2203),
+/// Lines of `verb WORD…`, `option WORD… --NAME` and `key KIND NAME`, from the help and the schema of 0.4.0.
+const OFFERED: &str = include_str!("../golden/interface-v6.txt");
+/// The names that its manual or its help gives besides those.
+const OTHER_NAMES: [&str; 6] = [
+    "verb deploy back",
+    "option run --converged-exit",
+    "option run --yaml",
+    "option run --seed",
+    "option join --seed",
+    "option events --tail",
 ];
 
 /// The parser and the schema of the program. Hidden names and aliases count, because scripts that use them still work.
@@ -60,13 +64,11 @@ fn has_option(verb: &Command, option: &str) -> bool {
 }
 
 #[test]
-fn all_verbs_options_and_keys_of_earlier_releases_are_accepted() {
+fn all_verbs_options_and_keys_of_the_last_release_are_accepted() {
     let interface = Interface::of_program();
-    for (offered, count) in OFFERED {
-        let lost: Vec<_> = offered.lines().filter(|line| !interface.accepts(line)).collect();
-        assert!(lost.is_empty(), "the program does not accept: {lost:#?}");
-        assert_eq!(offered.lines().count(), count, "the list of a release never changes");
-    }
+    let lost: Vec<_> = OFFERED.lines().chain(OTHER_NAMES).filter(|line| !interface.accepts(line)).collect();
+    assert!(lost.is_empty(), "the program does not accept: {lost:#?}");
+    assert_eq!(OFFERED.lines().count(), 2283, "the list of a release never changes");
 }
 
 #[test]

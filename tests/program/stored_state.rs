@@ -63,6 +63,13 @@ const FORMAT_5: StoredSite = StoredSite {
     ..FORMAT_3
 };
 
+const FORMAT_6: StoredSite = StoredSite {
+    format_version: 6,
+    history_head: (24, "45fc2b1b53e3a7ca8463f6e61c3c4b56616bd8234d2c42f24b9abbb6993603bb"),
+    backup_summary: ["intact: revision 166", "keys: 62"],
+    ..FORMAT_3
+};
+
 /// Waits until the stored addresses of these hosts are free, and keeps other tests from them until the result is
 /// dropped. Two copies of a mesh have the same addresses and keys, and would take each other's hosts for their own.
 ///
@@ -213,8 +220,14 @@ fn a_mesh_of_format_4_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_mesh_of_format_5_opens_whole() {
     check_site_mesh(&FORMAT_5);
+}
+
+#[test]
+fn a_mesh_of_format_6_opens_whole() {
+    check_site_mesh(&FORMAT_6);
 }
 
 /// Even `undo --list` deletes expired versions of files, and the stored ones are older than the default limit of a week.
@@ -289,6 +302,12 @@ fn a_backup_of_format_4_is_restored() {
 #[ignore = "slow: .ci/run"]
 fn a_backup_of_format_5_is_restored() {
     check_site_backup(&FORMAT_5);
+}
+
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_backup_of_format_6_is_restored() {
+    check_site_backup(&FORMAT_6);
 }
 
 fn check_site_backup(stored: &StoredSite) {

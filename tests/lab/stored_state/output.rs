@@ -1,4 +1,4 @@
-//! The fields of `--json` and the metrics that an earlier release printed are still printed, with the same types.
+//! The fields of `--json` and the metrics that the last release printed are still printed, with the same types.
 
 use std::collections::BTreeSet;
 
@@ -7,41 +7,28 @@ use mgmt_testkit::host_process::HostRecipe;
 use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use serde_json::{Value, json};
 
-/// What a release printed on its stored mesh.
-pub(super) struct ReleasedOutput {
-    /// Lines of `COMMAND: PATH TYPE` and `metric: NAME TYPE`.
-    lines: &'static str,
-    count: usize,
-}
+/// What 0.4.0 printed on its stored mesh: lines of `COMMAND: PATH TYPE` and `metric: NAME TYPE`.
+const PRINTED: &str = include_str!("../../golden/output-v6.txt");
 
-pub(super) const FORMAT_3: ReleasedOutput =
-    ReleasedOutput { lines: include_str!("../../golden/output-v3.txt"), count: 260 };
-pub(super) const FORMAT_4: ReleasedOutput =
-    ReleasedOutput { lines: include_str!("../../golden/output-v4.txt"), count: 281 };
-pub(super) const FORMAT_5: ReleasedOutput =
-    ReleasedOutput { lines: include_str!("../../golden/output-v5.txt"), count: 285 };
-
-impl ReleasedOutput {
-    /// Queries `host`, except for the fields of `prune`, which need a host with remnants.
-    #[track_caller]
-    pub(super) fn check(&self, host: &HostRecipe, with_remnants: Option<&HostRecipe>) {
-        let mut missing: BTreeSet<&str> = self.lines.lines().collect();
-        assert_eq!(missing.len(), self.count, "the list of a release never changes");
-        // The stored tokens expire, and an empty list has no fields.
-        host.run_command(["token", "create"]).expect_code(0);
-        // Some fields appear only when all hosts have converged and answered.
-        wait_within(WAIT_MAX, || {
-            let sources: BTreeSet<&str> = missing.iter().map(|line| line.split_once(": ").unwrap().0).collect();
-            for source in sources {
-                let host = with_remnants.filter(|_| source == "prune").unwrap_or(host);
-                for field in printed_by(host, source) {
-                    missing.remove(format!("{source}: {field}").as_str());
-                }
+/// Queries `host`, except for the fields of `prune`, which need a host with remnants.
+#[track_caller]
+pub(super) fn check_fields(host: &HostRecipe, with_remnants: &HostRecipe) {
+    let mut missing: BTreeSet<&str> = PRINTED.lines().collect();
+    assert_eq!(missing.len(), 298, "the list of a release never changes");
+    // The stored tokens expire, and an empty list has no fields.
+    host.run_command(["token", "create"]).expect_code(0);
+    // Some fields appear only when all hosts have converged and answered.
+    wait_within(WAIT_MAX, || {
+        let sources: BTreeSet<&str> = missing.iter().map(|line| line.split_once(": ").unwrap().0).collect();
+        for source in sources {
+            let host = if source == "prune" { with_remnants } else { host };
+            for field in printed_by(host, source) {
+                missing.remove(format!("{source}: {field}").as_str());
             }
-            missing.is_empty()
-        });
-        assert!(missing.is_empty(), "the program does not print: {missing:#?}");
-    }
+        }
+        missing.is_empty()
+    });
+    assert!(missing.is_empty(), "the program does not print: {missing:#?}");
 }
 
 fn printed_by(host: &HostRecipe, source: &str) -> Vec<String> {

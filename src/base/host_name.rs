@@ -8,6 +8,7 @@ use std::path::Path;
 
 use mgmt_host::Machine;
 use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
+use mgmt_host::system::text;
 
 use crate::failure::{Exit, Failure};
 
@@ -63,9 +64,8 @@ pub fn is_valid(name: &str) -> bool {
 }
 
 fn read_short(path: &Path) -> Option<String> {
-    let mut text = String::new();
-    std::fs::File::open(path).ok()?.take(1024).read_to_string(&mut text).ok()?;
-    Some(text.trim_start_matches('\u{feff}').trim().to_owned())
+    let file = std::fs::File::open(path).ok()?;
+    Some(text::read(file.take(1024)).ok()?.trim().to_owned())
 }
 
 /// Empty if the machine has none.

@@ -18,5 +18,6 @@ pub mod saved_state;
 pub mod selinux;
 pub mod system_info;
 pub mod systemd;
+pub mod text;
 pub mod tools;
 pub mod watches;

@@ -39,7 +39,8 @@ case-sensitive, and a section that appears twice is treated as one section. Line
 A missing key is added below its commented-out form, such as `;port = 80`, or else after the section's last non-empty
 line. A missing section is appended to the file. Sections are never removed.
 
-The edited file keeps its encoding, line endings, mode and owner. mgmt does not follow symlinks. Several resources can
+The edited file keeps its encoding, line endings, mode and owner. As with `line`, the resource fails if the file has NUL
+bytes, or if the setting is not ASCII and the file is neither UTF-8 nor UTF-16 with a byte-order mark. mgmt does not follow symlinks. Several resources can
 edit one file, but `mgmt validate` rejects two resources for the same key.
 
 ## Whitespace, quotes and comments

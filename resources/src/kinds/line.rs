@@ -3,7 +3,7 @@
 //! All other bytes of the file stay as they are, and a new version is written atomically. Must not know what the lines
 //! mean.
 
-mod encoding;
+pub(super) mod encoding;
 mod replace;
 mod section;
 mod text;
@@ -92,7 +92,9 @@ The file is replaced atomically. It keeps its mode, owner, ACL, extended attribu
 mark and UTF-16 encoding. If the path is a symlink, the resource fails. To edit a file that is bind-mounted into a
 container, or is itself a mount point, set `unsafe_writes: true` on every resource that edits it.
 
-Other files are edited as UTF-8. If the text that a resource looks for is there in Latin-1, the resource fails.
+Other files are edited as UTF-8. In a file that is not valid UTF-8, such as one in Latin-1, a resource works only if all
+text that it looks for or writes is ASCII; otherwise it fails. It also fails if the file has NUL bytes, as UTF-16
+without a byte-order mark does.
 
 Several resources can edit one file. `mgmt validate` reports an error if one of them would remove or replace another's
 line. Do not also manage the contents with `file`: the resources would undo each other's changes.

@@ -17,6 +17,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir, default_prefix};
 use mgmt_base::host_name;
 use mgmt_base::timer_divisor::TimerDivisor;
+use mgmt_host::system::text;
 use mgmt_mesh::control::{join_loss, one_shot};
 use mgmt_mesh::join::fresh_token::{JoinInstruction, TokenEffect};
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags};
@@ -231,10 +232,9 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Failure>
 }
 
 fn read_token() -> Result<String, Failure> {
-    let mut text = String::new();
-    let result = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
-    result.map_err(|e| Failure::new(Exit::Disk, format!("cannot read standard input: {e}")))?;
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    let token = text::read(std::io::stdin().take(TOKEN_BYTES_MAX));
+    let token = token.map_err(|e| Failure::new(Exit::Disk, format!("cannot read standard input: {e}")))?;
+    Ok(token.trim().to_owned())
 }
 
 /// Mesh settings for a command that takes part in the mesh only briefly.

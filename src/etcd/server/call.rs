@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Body as _, Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
 use crate::codec::{Codec, Message};
@@ -221,11 +222,8 @@ fn grpc_status(error: Option<&Status>) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(2);
     headers.insert("grpc-status", error.map_or(HeaderValue::from_static("0"), |status| (status.code as u16).into()));
     if let Some(status) = error {
-        let escape = |byte| match byte {
-            b' '..=b'~' if byte != b'%' => char::from(byte).to_string(),
-            _ => format!("%{byte:02X}"),
-        };
-        let text: String = status.message.bytes().map(escape).collect();
+        const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+        let text = utf8_percent_encode(&status.message, ESCAPED).to_string();
         headers.insert("grpc-message", text.try_into().expect("other characters are escaped"));
     }
     headers

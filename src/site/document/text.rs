@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
+use mgmt_host::system::text;
 use saphyr_parser::{Marker, Parser, ScanError};
 
 use crate::document::builder::{DocumentBuilder, too_deep};
@@ -52,31 +53,30 @@ pub(crate) fn parse_with_hint(bytes: &[u8], hint_if_empty: &str) -> Result<Docum
 /// # Errors
 /// It is in another encoding, or binary.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, GraphProblem> {
-    let read_unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)).map(Cow::Borrowed),
+    let bytes = text::decode(bytes).map_err(|_| not_text(None, "is neither UTF-8 nor UTF-16 text"))?;
+    let text = match bytes {
+        Cow::Borrowed(bytes) => Cow::Borrowed(
+            str::from_utf8(bytes)
+                .map_err(|error| not_text(end_of(&bytes[..error.valid_up_to()]), "is not UTF-8 text"))?,
+        ),
+        Cow::Owned(bytes) => Cow::Owned(String::from_utf8(bytes).expect("only UTF-16 is converted, to UTF-8")),
     };
-    let units = bytes[2..].chunks(2).map(|unit| read_unit([unit[0], unit.get(1).copied().unwrap_or_default()]));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    match text {
-        Ok(text) if !text.contains('\0') => Ok(Cow::Owned(text)),
-        _ => Err(GraphProblem::error(None, "", "is neither UTF-8 nor UTF-16 text")),
+    match text.find('\0') {
+        Some(index) => Err(not_text(end_of(&text.as_bytes()[..index]), "is binary, not text")),
+        None => Ok(text),
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, GraphProblem> {
-    let (valid_length, message) = match std::str::from_utf8(bytes) {
-        Err(error) => (error.valid_up_to(), "is not UTF-8 text"),
-        Ok(text) => match text.find('\0') {
-            Some(index) => (index, "is binary, not text"),
-            None => return Ok(text),
-        },
-    };
-    let before = String::from_utf8_lossy(&bytes[..valid_length]);
+fn not_text(location: impl Into<Option<SourceLocation>>, message: &str) -> GraphProblem {
+    GraphProblem::error(location.into(), "", message).hint("save the file as UTF-8".to_owned())
+}
+
+/// The position after the start of a text.
+fn end_of(start: &[u8]) -> SourceLocation {
+    let before = String::from_utf8_lossy(start);
     let line = 1 + before.bytes().filter(|byte| *byte == b'\n').count() as u32;
     let column = 1 + before.rsplit('\n').next().map_or(0, |last| last.chars().count()) as u32;
-    Err(GraphProblem::error(SourceLocation::new(line, column), "", message).hint("save the file as UTF-8".to_owned()))
+    SourceLocation::new(line, column)
 }
 
 /// Rejects files that would give far too many tokens. Inside brackets, each token needs at least one of these

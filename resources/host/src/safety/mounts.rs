@@ -18,6 +18,7 @@ use crate::system::observation::SharedObservation;
 use crate::system::paths::mount_table::MountTable;
 use crate::system::paths::remote_mounts::is_remote;
 use crate::system::paths::{RealPaths, unescape};
+use crate::system::text;
 
 /// The inode, size and change time of a file.
 type TableVersion = (u64, u64, i64, i64);
@@ -81,10 +82,7 @@ impl ExpectedMounts {
         let version = (file.ino(), file.size(), file.ctime(), file.ctime_nsec());
         let mut cache = self.cache.lock();
         if cache.0 != version {
-            *cache = (
-                version,
-                String::from_utf8_lossy(&std::fs::read(&self.fstab)?).lines().filter_map(expected_point).collect(),
-            );
+            *cache = (version, expected_points(&std::fs::read(&self.fstab)?).into());
         }
         Ok(Arc::clone(&cache.1))
     }
@@ -104,8 +102,12 @@ fn is_unmounted(point: &Path) -> bool {
     }
 }
 
+fn expected_points(fstab: &[u8]) -> Vec<PathBuf> {
+    text::decode_lossy(fstab).lines().filter_map(expected_point).collect()
+}
+
 fn expected_point(line: &str) -> Option<PathBuf> {
-    let mut fields = line.trim_start_matches('\u{feff}').split_ascii_whitespace();
+    let mut fields = line.split_ascii_whitespace();
     let (device, point, fstype) = (fields.next()?, fields.next()?, fields.next()?);
     let is_manual = fields.next().is_some_and(|options| options.split(',').any(|option| option == "noauto"));
     let is_expected =
@@ -120,6 +122,6 @@ mod tests {
     #[test]
     fn only_file_systems_that_the_boot_mounts_are_expected() {
         let table = "\u{feff}#a /a ext4\r\n\nb / ext4 rw\nc /c swap sw\nd /d xfs ro,noauto\r\ne\t/my\\040data ext4 noauto_da_alloc\n";
-        assert_eq!(table.lines().filter_map(expected_point).collect::<Vec<_>>(), [Path::new("/my data")]);
+        assert_eq!(expected_points(table.as_bytes()), [Path::new("/my data")]);
     }
 }

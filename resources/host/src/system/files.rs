@@ -16,9 +16,6 @@ use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{Mode, OFlags};
 
-/// The byte-order mark that some editors write at the start of a text.
-pub const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
-
 /// Starts the names of the temporary files that resources write beside a managed file.
 pub const TEMP_PREFIX: &str = ".mgmt~";
 /// The same for the files of this process. A counter follows.

@@ -152,14 +152,14 @@ impl<'a> TextLines<'a> {
 
     /// Replaces a line and keeps its line ending. Returns whether the text changed.
     pub fn replace(&mut self, number: usize, line: &str) -> bool {
-        self.replace_each([(number, line)])
+        self.replace_each([(number, line.as_bytes())])
     }
 
     /// The same for several lines, which are in order.
-    pub fn replace_each<'l>(&mut self, lines: impl IntoIterator<Item = (usize, &'l str)>) -> bool {
-        let change = |(number, line): (usize, &'l str)| {
+    pub fn replace_each<'l>(&mut self, lines: impl IntoIterator<Item = (usize, &'l [u8])>) -> bool {
+        let change = |(number, line): (usize, &'l [u8])| {
             let (start, old) = (self.start(number), self.text(number));
-            (old != line.as_bytes()).then(|| (start..start + old.len(), line.as_bytes()))
+            (old != line).then(|| (start..start + old.len(), line))
         };
         self.splice(&Vec::from_iter(lines.into_iter().filter_map(change)))
     }

@@ -6,8 +6,8 @@
 //! downloaded.
 
 mod names;
-mod proxied;
 pub(super) mod proxy;
+mod redirect;
 mod stoppable;
 
 use std::fs::File;
@@ -19,10 +19,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
 use tokio::time::Instant;
-use ureq::http::{StatusCode, header};
+use ureq::http::{Response, StatusCode, header};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
-use ureq::unversioned::transport::{Connector as _, RustlsConnector, TcpConnector};
-use ureq::{Agent, Error, Timeout};
+use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, RustlsConnector, TcpConnector};
+use ureq::{Agent, Body, Error, Timeout};
 
 use mgmt_engine::resource::{StopSignal, Urgency};
 use mgmt_host::system::checksum::{Checksum, ChecksumHasher, FileStamp};
@@ -56,6 +56,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit for redirects.
 const REDIRECTS_MAX: u32 = 10;
+const INVALID_URL_ERROR: &str = "the URL, or the target of a redirect, is not valid";
 /// Buffer size.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How often a long download reports its progress in the log.
@@ -72,7 +73,7 @@ pub(super) struct DownloadClient {
     /// Files with CA certificates. The first one that exists is trusted.
     ca_bundles: Vec<PathBuf>,
     read_timeout: Duration,
-    proxies: Arc<ProxySettings>,
+    proxies: ProxySettings,
     cached_agent: Mutex<Option<(Option<FileStamp>, Agent)>>,
 }
 
@@ -98,7 +99,7 @@ pub(super) fn shared_client() -> &'static DownloadClient {
 
 impl DownloadClient {
     pub(super) fn new(ca_bundles: Vec<PathBuf>, read_timeout: Duration, proxies: ProxySettings) -> Self {
-        Self { ca_bundles, read_timeout, proxies: Arc::new(proxies), cached_agent: Mutex::new(None) }
+        Self { ca_bundles, read_timeout, proxies, cached_agent: Mutex::new(None) }
     }
 
     /// Downloads a file, and appends its contents to `file`.
@@ -112,14 +113,7 @@ impl DownloadClient {
         stop: &StopSignal,
     ) -> Result<DownloadSummary, String> {
         let _stop_scope = stoppable::enter_stop_scope(stop);
-        let secure = request.url.is_secure();
-        let mut http_request = self.agent(secure)?.get(&request.url.uri);
-        if let Some(authorization) = &request.url.authorization {
-            http_request = http_request.header(header::AUTHORIZATION, authorization);
-        }
-        // A redirect must not lead from https to http.
-        let http_request = http_request.config().https_only(secure).timeout_global(request.timeout).build();
-        let response = http_request.call().map_err(|error| error_text(&error))?;
+        let response = self.follow_redirects(request)?;
         let status = response.status();
         if status != StatusCode::OK {
             return Err(format!(
@@ -135,18 +129,39 @@ impl DownloadClient {
         write_response(response.into_body().into_reader(), length, request, file, stop)
     }
 
-    /// A client with the same CA certificates that uses no proxy.
-    pub(super) fn without_proxies(&self) -> Self {
-        Self::new(self.ca_bundles.clone(), self.read_timeout, ProxySettings::default())
+    /// The first response that is no redirect. ureq would keep the first proxy for all redirects, so they are followed here.
+    fn follow_redirects(&self, request: &DownloadRequest<'_>) -> Result<Response<Body>, String> {
+        let (secure, start) = (request.url.is_secure(), Instant::now());
+        let agent = self.agent(secure)?;
+        let (mut uri, mut authorization) = (request.url.uri.clone(), request.url.authorization());
+        for _ in 0..=REDIRECTS_MAX {
+            let proxy = self.proxies.proxy_for(&uri).transpose();
+            let proxy = proxy.map_err(|why| format!("the proxy in the environment is {why}"))?;
+            let mut http_request = agent.get(&uri);
+            // Only the first request gets the credentials.
+            if let Some(authorization) = authorization.take() {
+                http_request = http_request.header(header::AUTHORIZATION, authorization);
+            }
+            let remaining = request.timeout.map(|timeout| timeout.saturating_sub(start.elapsed()));
+            // A redirect must not lead from https to http.
+            let config = http_request.config().proxy(proxy).https_only(secure).timeout_global(remaining);
+            let response = config.build().call().map_err(|error| error_text(&error))?;
+            match redirect::target(&uri, &response).map_err(|_| INVALID_URL_ERROR)? {
+                Some(target) => uri = target,
+                None => return Ok(response),
+            }
+        }
+        Err(format!("there are more than {REDIRECTS_MAX} redirects"))
     }
 
-    /// The status code of a GET request. It follows no redirect, and reads no body.
+    /// The status code of a GET request. It follows no redirect, and reads no body. It uses no proxy, whose answer would
+    /// say nothing about the server.
     pub(super) fn status(&self, url: &DownloadUrl, verifies: bool, limit: Duration) -> Result<u16, String> {
         let mut request = self.agent(url.is_secure() && verifies)?.get(&url.uri);
-        if let Some(authorization) = &url.authorization {
+        if let Some(authorization) = url.authorization() {
             request = request.header(header::AUTHORIZATION, authorization);
         }
-        let mut config = request.config().max_redirects(0).timeout_global(Some(limit));
+        let mut config = request.config().timeout_global(Some(limit));
         if !verifies {
             let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(Arc::clone(&CRYPTO_PROVIDER));
             config = config.tls_config(tls.disable_verification(true).build());
@@ -179,7 +194,7 @@ impl DownloadClient {
         if let Some((path, file)) = bundle {
             roots = read_certificates(file).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         }
-        let agent = build_agent(&roots, self.read_timeout, &self.proxies);
+        let agent = build_agent(&roots, self.read_timeout);
         *cached = Some((stamp, agent.clone()));
         Ok(agent)
     }
@@ -196,14 +211,14 @@ fn read_certificates(file: File) -> io::Result<Vec<Certificate<'static>>> {
     Ok(items.collect())
 }
 
-fn build_agent(roots: &[Certificate<'static>], silence_max: Duration, proxies: &Arc<ProxySettings>) -> Agent {
+fn build_agent(roots: &[Certificate<'static>], silence_max: Duration) -> Agent {
     let tls = TlsConfig::builder()
         .unversioned_rustls_crypto_provider(Arc::clone(&CRYPTO_PROVIDER))
         .root_certs(RootCerts::new_with_certs(roots))
         .build();
     let config = Agent::config_builder()
         .tls_config(tls)
-        .max_redirects(REDIRECTS_MAX)
+        .max_redirects(0)
         .http_status_as_error(false)
         .user_agent(concat!("mgmt/", env!("CARGO_PKG_VERSION")))
         .timeout_resolve(Some(CONNECT_TIMEOUT))
@@ -212,15 +227,15 @@ fn build_agent(roots: &[Certificate<'static>], silence_max: Duration, proxies: &
         .timeout_per_write(Some(silence_max))
         // A server may close a kept connection just when the next request is sent, and that would fail the download.
         .max_idle_connections(0)
-        // The connector and the resolver below choose the proxy.
+        // Each request chooses its proxy.
         .proxy(None)
         .build();
     let connector =
-        ().chain(TcpConnector::default())
+        ().chain(ConnectProxyConnector::default())
+            .chain(TcpConnector::default())
             .chain(stoppable::StoppableConnector)
-            .chain(proxied::ProxyConnector::new(Arc::clone(proxies)))
             .chain(RustlsConnector::default());
-    Agent::with_parts(config, connector, names::SystemResolver::new(Arc::clone(proxies)))
+    Agent::with_parts(config, connector, names::SystemResolver)
 }
 
 /// Copies the response into the file, and computes its checksum.
@@ -263,7 +278,7 @@ fn write_response(
 fn error_text(error: &Error) -> String {
     match error {
         Error::StatusCode(code) => format!("the server answered {code}"),
-        Error::BadUri(_) | Error::Http(_) => "the URL, or the target of a redirect, is not valid".to_owned(),
+        Error::BadUri(_) | Error::Http(_) => INVALID_URL_ERROR.to_owned(),
         Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             "the server closed the connection".to_owned()
         }
@@ -275,7 +290,11 @@ fn error_text(error: &Error) -> String {
         }
         Error::Timeout(other) => format!("took too long: {other}"),
         Error::HostNotFound => "the host name cannot be resolved".to_owned(),
-        Error::TooManyRedirects => format!("there are more than {REDIRECTS_MAX} redirects"),
+        Error::ConnectProxyFailed(why) => {
+            // ureq's text ends with the bare status code.
+            let status = why.rsplit('/').next().and_then(|code| code.parse::<StatusCode>().ok());
+            format!("the proxy refused the connection: {}", status.map_or_else(|| why.clone(), |it| it.to_string()))
+        }
         Error::RequireHttpsOnly(_) => "the server redirects from https to http, which is refused".to_owned(),
         Error::Rustls(error) => format!("cannot establish a TLS connection: {error}"),
         Error::Protocol(error) => format!("the server sent invalid HTTP: {error}"),

@@ -1,14 +1,10 @@
 //! Asks a web server for the status of a URL, with the client that downloads use.
 
 use std::fmt;
-use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::client::{DownloadClient, shared_client};
+use super::client::shared_client;
 use super::url::DownloadUrl;
-
-/// The answer of a proxy would say nothing about the server.
-static DIRECT_CLIENT: LazyLock<DownloadClient> = LazyLock::new(|| shared_client().without_proxies());
 
 /// A request that can be repeated. It prints without the secret parts of its URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +20,7 @@ impl HttpProbe {
 
     /// Blocks until the server has answered.
     pub(crate) fn status(&self, limit: Duration) -> Result<u16, String> {
-        DIRECT_CLIENT.status(&self.url, self.verifies_certificate, limit)
+        shared_client().status(&self.url, self.verifies_certificate, limit)
     }
 }
 

@@ -275,7 +275,7 @@ async fn https_verifies_the_server_and_the_first_checksum_is_kept() {
 #[tokio::test]
 async fn a_proxy_gets_the_whole_url_of_a_plain_request() {
     let proxy = Server::handling(|request, stream| {
-        let is_authorized = request.iter().any(|line| line == "Proxy-Authorization: Basic dXNlcjpwQHNz");
+        let is_authorized = request.iter().any(|line| line == "proxy-authorization: Basic dXNlcjpwQHNz");
         let response = match request[0].as_str() {
             "GET http://no-such-host.invalid/x?a=b HTTP/1.1" if is_authorized => HELLO,
             _ => "HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n",
@@ -291,6 +291,48 @@ async fn a_proxy_gets_the_whole_url_of_a_plain_request() {
     let url = server.url("/");
     assert_eq!(rig.converge(&[("url", &url), ("sha256", OF_HELLO)]).await.as_deref(), Ok("created, 6 bytes"));
     assert_eq!((proxy.request_count(), server.request_count()), (1, 1));
+}
+
+#[tokio::test]
+async fn each_redirect_chooses_its_proxy_and_gets_no_credentials() {
+    let (sender, requests) = std::sync::mpsc::channel();
+    let respond = move |request: &[String], stream: &mut dyn Write, response: &str| {
+        let logins = request.iter().filter_map(|line| line.split_once(": Basic ")).map(|(name, _)| name);
+        sender.send(Vec::from_iter([request[0].as_str()].into_iter().chain(logins)).join(", ")).unwrap();
+        drop(stream.write_all(response.as_bytes()));
+    };
+    let redirect_to = |url: &str| format!("HTTP/1.1 302 Found\r\nLocation: {url}\r\nContent-Length: 0\r\n\r\n");
+    let (respond_directly, back) = (respond.clone(), redirect_to("http://last.invalid/"));
+    let direct = Server::handling(move |request, stream| respond_directly(request, stream, &back));
+    let away = redirect_to(&direct.url("/direct"));
+    let proxy = Server::handling(move |request, stream| {
+        respond(request, stream, if request[0].contains("first") { &away } else { HELLO });
+    });
+    let variables = [("http_proxy", format!("http://a:b@{}", proxy.address)), ("no_proxy", "127.0.0.1".to_owned())];
+    let rig = Rig::with_proxies(Vec::new(), &variables);
+    let summary = rig.converge(&[("url", "http://c:d@first.invalid/"), ("sha256", OF_HELLO)]).await;
+    assert_eq!(summary.as_deref(), Ok("created, 6 bytes"));
+    let expected = [
+        "GET http://first.invalid/ HTTP/1.1, proxy-authorization, authorization",
+        "GET /direct HTTP/1.1",
+        "GET http://last.invalid/ HTTP/1.1, proxy-authorization",
+    ];
+    assert_eq!(Vec::from_iter(requests.try_iter()), expected);
+}
+
+#[tokio::test]
+async fn a_download_through_a_silent_proxy_can_be_stopped() {
+    let proxy = Server::serving(|mut stream| drop(stream.read_to_end(&mut Vec::new())));
+    let rig = Rig::with_proxies(Vec::new(), &[("http_proxy", proxy.address.to_string())]);
+    let resource = rig.built(&[("url", "http://no-such-host.invalid/"), ("sha256", OF_HELLO)]).unwrap();
+    let (urgency_sender, stop) = StopSignal::new();
+    let download = tokio::spawn(async move { bed::converge_until(&resource, stop).await });
+    while proxy.request_count() == 0 {
+        tokio::task::yield_now().await;
+    }
+    urgency_sender.send(Urgency::Cancel).unwrap();
+    let why = tokio::time::timeout(WAIT_MAX, download).await.expect("it ends").unwrap().unwrap_err();
+    assert!(why.contains("stopped"), "{why}");
 }
 
 #[tokio::test]

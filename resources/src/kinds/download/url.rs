@@ -1,9 +1,11 @@
 //! The URL of a download: http or https, with the secret parts kept apart from what may be shown.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use mgmt_host::system::checksum::{Checksum, ChecksumHasher};
-use mgmt_host::system::hex::percent_decode;
+use percent_encoding::percent_decode_str;
 use ureq::http::Uri;
 
 /// The limit for a URL. A longer one is a mistake.
@@ -14,8 +16,8 @@ const URL_BYTES_MAX: usize = 8 * 1024;
 pub(super) struct DownloadUrl {
     /// The URL without user name and password.
     pub(super) uri: Uri,
-    /// The value of the Authorization header, from the user name and password in the URL.
-    pub(super) authorization: Option<String>,
+    /// The user name and the password in the URL, decoded.
+    pub(super) credentials: Option<[Vec<u8>; 2]>,
 }
 
 impl DownloadUrl {
@@ -44,15 +46,16 @@ impl DownloadUrl {
         if uri.host().is_none_or(str::is_empty) {
             return Err("has no host name".to_owned());
         }
-        let authorization = credentials.map(|credentials| {
-            let credentials = if credentials.contains(':') {
-                percent_decode(credentials)
-            } else {
-                [percent_decode(credentials), b":".to_vec()].concat()
-            };
-            format!("Basic {}", base64(&credentials))
+        let credentials = credentials.map(|credentials| {
+            let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+            [user, password].map(|text| percent_decode_str(text).collect())
         });
-        Ok(Self { uri, authorization })
+        Ok(Self { uri, credentials })
+    }
+
+    /// The value of the Authorization header.
+    pub(super) fn authorization(&self) -> Option<String> {
+        Some(format!("Basic {}", STANDARD.encode(self.credentials.as_ref()?.join(&b':'))))
     }
 
     pub(super) fn is_secure(&self) -> bool {
@@ -60,7 +63,7 @@ impl DownloadUrl {
     }
 
     /// Scheme, host and port, such as `http://example.com:8080`.
-    pub(super) fn origin(&self) -> String {
+    fn origin(&self) -> String {
         let authority = self.uri.authority().map_or("", |authority| authority.as_str());
         let host = authority.rsplit('@').next().unwrap_or_default();
         format!("{}://{host}", self.uri.scheme_str().unwrap_or_default())
@@ -88,23 +91,6 @@ impl fmt::Debug for DownloadUrl {
     }
 }
 
-/// Base64 for one short header, which is not worth a dependency.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::new();
-    for chunk in bytes.chunks(3) {
-        let byte_at = |index: usize| u32::from(chunk.get(index).copied().unwrap_or_default());
-        let bits = byte_at(0) << 16 | byte_at(1) << 8 | byte_at(2);
-        for digit in 0..4 {
-            let value = usize::try_from(bits >> (18 - 6 * digit) & 63).unwrap_or_default();
-            let c = if digit > chunk.len() { '=' } else { char::from(DIGITS[value]) };
-            // Writing to a string cannot fail.
-            out.write_char(c).ok();
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -116,9 +102,11 @@ mod tests {
         assert_eq!(format!("{url:?}"), "Url(https://Host.example:8443/a/b?…)");
         assert_eq!(url.uri.to_string(), "https://Host.example:8443/a/b?token=secret");
         // printf %s 'user:p@ss' | base64
-        assert_eq!(url.authorization.as_deref(), Some("Basic dXNlcjpwQHNz"));
-        assert_eq!(DownloadUrl::parse("http://me@h/").unwrap().authorization.as_deref(), Some("Basic bWU6"));
-        assert_eq!(DownloadUrl::parse("http://h/a@b").unwrap().authorization, None);
+        assert_eq!(url.authorization().as_deref(), Some("Basic dXNlcjpwQHNz"));
+        assert_eq!(DownloadUrl::parse("http://me@h/").unwrap().authorization().as_deref(), Some("Basic bWU6"));
+        let credentials = DownloadUrl::parse("http://a%2Fb%zz%:c:d@h/").unwrap().credentials;
+        assert_eq!(credentials, Some([b"a/b%zz%".to_vec(), b"c:d".to_vec()]));
+        assert_eq!(DownloadUrl::parse("http://h/a@b").unwrap().authorization(), None);
     }
 
     #[test]
@@ -140,13 +128,5 @@ mod tests {
                 .unwrap_err()
                 .contains("the limit is")
         );
-    }
-
-    #[test]
-    fn bytes_are_encoded_and_decoded() {
-        for (bytes, digits) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")] {
-            assert_eq!(base64(bytes.as_bytes()), digits);
-        }
-        assert_eq!(percent_decode("a%2Fb%zz%"), b"a/b%zz%");
     }
 }

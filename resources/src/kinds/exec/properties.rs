@@ -5,6 +5,7 @@
 //! must not know how a scope is created.
 
 use mgmt_host::system::systemd::UnitProperty;
+use strsim::levenshtein;
 
 /// The supported properties and their values. They limit all processes of the scope together, except for the last two:
 /// those are set on the process itself, because a scope does not have them.
@@ -196,7 +197,7 @@ fn is_slice(value: &str) -> bool {
 fn unknown_property_message(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
     let nearest =
-        SCOPE_PROPERTIES.iter().map(|(known, _)| (edit_distance(&lower, &known.to_ascii_lowercase()), *known)).min();
+        SCOPE_PROPERTIES.iter().map(|(known, _)| (levenshtein(&lower, &known.to_ascii_lowercase()), *known)).min();
     match nearest.filter(|(distance, _)| *distance <= TYPOS_MAX) {
         Some((_, known)) => format!("unknown property '{name}' (did you mean '{known}'?)"),
         None => {
@@ -204,20 +205,6 @@ fn unknown_property_message(name: &str) -> String {
             format!("unknown property '{name}'; valid properties: {}", names.join(", "))
         }
     }
-}
-
-/// The edit distance: the number of letters that are wrong, missing or too many.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().take(64).enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, y) in b.iter().enumerate() {
-            let distance = (diagonal + usize::from(x != *y)).min(row[j] + 1).min(row[j + 1] + 1);
-            diagonal = std::mem::replace(&mut row[j + 1], distance);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
-use mgmt_host::system::files::UTF8_MARK;
 use mgmt_host::system::paths::resolver::{self, UntrustedLink};
+use mgmt_host::system::text::TextEncoding;
 
 /// The desired contents of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -192,11 +192,12 @@ fn join_fragments(files: Vec<(PathBuf, bool)>) -> Result<Vec<SourcePart>, Fault>
         if follows || continues {
             let (start, last) =
                 read_edges(&part.path).map_err(|error| Fault::path("read fragment", &part.path, error))?;
-            if start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff") {
+            let encoding = TextEncoding::of(&start);
+            if encoding.is_utf16() {
                 let why = "it is UTF-16 text, which cannot be joined with other files; save it as UTF-8";
                 return Err(Fault::path("use fragment", &part.path, why));
             }
-            part.skipped = if follows && start == UTF8_MARK { UTF8_MARK.len() as u64 } else { 0 };
+            part.skipped = if follows { encoding.mark().len() as u64 } else { 0 };
             part.ends_line = continues && last.is_some_and(|last| last != b'\n');
         }
         parts.push(part);
@@ -208,8 +209,7 @@ fn join_fragments(files: Vec<(PathBuf, bool)>) -> Result<Vec<SourcePart>, Fault>
 fn read_edges(path: &Path) -> io::Result<(Vec<u8>, Option<u8>)> {
     let file = resolver::open_file(path)?;
     let length = file.metadata()?.len();
-    let (mut start, mut last) =
-        (vec![0; usize::try_from(length).map_or(UTF8_MARK.len(), |length| length.min(UTF8_MARK.len()))], [0]);
+    let (mut start, mut last) = (vec![0; length.min(3) as usize], [0]);
     file.read_exact_at(&mut start, 0)?;
     if length > 0 {
         file.read_exact_at(&mut last, length - 1)?;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
-use mgmt_host::system::hex::percent_decode;
 use mgmt_host::system::paths::normalize_path;
+use percent_encoding::percent_decode_str;
 
 /// The schemes of servers, with their default ports.
 const SCHEMES: [(&str, &str); 4] = [("https", ":443"), ("http", ":80"), ("ssh", ":22"), ("git", ":9418")];
@@ -58,7 +58,9 @@ impl GitUrl {
             };
         }
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-        let decode = |text| String::from_utf8(percent_decode(text)).ok().filter(|it| !it.contains(char::is_control));
+        let decode = |text| {
+            String::from_utf8(percent_decode_str(text).collect()).ok().filter(|it| !it.contains(char::is_control))
+        };
         let (user, password) = decode(user).zip(decode(password)).ok_or("has credentials that are not plain text")?;
         let server = format!("{scheme}://{host}");
         Ok(Self { text: format!("{server}/{path}"), login: Some(HttpLogin { server, user, password }), ..url })

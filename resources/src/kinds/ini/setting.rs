@@ -9,6 +9,7 @@ use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::ini::syntax::{comment_text, depth, ends_with_backslash, is_blank, section_name};
 use crate::kinds::ini::touched::TouchedLines;
+use crate::kinds::line::encoding::require_utf8;
 use crate::kinds::line::text_file::{PartChange, edit_text};
 
 /// The wanted setting. Section, key and value have no blanks around them.
@@ -140,6 +141,10 @@ impl PartScope for IniSetting {
 
 impl IniSetting {
     fn edit(&self, lines: &mut TextLines<'_>) -> Result<PartChange, Fault> {
+        let written = self.value.iter().filter(|_| !self.absent);
+        if ![&self.key, &self.separator].into_iter().chain(&self.section).chain(written).all(|text| text.is_ascii()) {
+            require_utf8(lines.texts(0, lines.count()))?;
+        }
         let similar = self.section_lines(lines, |line| self.may_matter(line));
         let found: Vec<_> = similar.iter().filter_map(|(number, line)| Some((*number, self.parse(line)?))).collect();
         similar.iter().try_for_each(|(number, line)| self.check_spelling(*number, line))?;
@@ -176,7 +181,7 @@ impl IniSetting {
         let Some(value) = self.value.as_deref() else { return Ok(None) };
         let differing = found.iter().filter(|(_, line)| line.value != value.as_bytes());
         let replacements: Vec<_> = differing.map(|(number, line)| (*number, self.with_value(line, value))).collect();
-        lines.replace_each(replacements.iter().map(|(number, line)| (*number, line.as_str())));
+        lines.replace_each(replacements.iter().map(|(number, line)| (*number, line.as_slice())));
         Ok((!replacements.is_empty()).then_some(("value differs", "value set")))
     }
 
@@ -325,25 +330,25 @@ impl IniSetting {
 
     /// The value before its comment, if that comment can also stand after the wanted value.
     fn without_comment<'a>(&self, text: &'a [u8]) -> Option<&'a [u8]> {
-        let sign = self.comment_sign.filter(|_| !self.sets_all && str::from_utf8(text).is_ok())?;
+        let sign = self.comment_sign.filter(|_| !self.sets_all)?;
         let wanted = self.value.as_ref().filter(|value| !value.is_empty())?.as_bytes();
         let fits = before_comment(&[wanted, &[b' ', sign]].concat(), sign) == Some(wanted);
         before_comment(text, sign).filter(|_| fits)
     }
 
     /// The text of a line with another value.
-    fn with_value(&self, line: &KeyLine<'_>, value: &str) -> String {
-        // Both consist of blanks, the key, the separator and a comment in UTF-8, so no byte is lost.
-        let (start, end) = (String::from_utf8_lossy(line.start), String::from_utf8_lossy(line.end));
+    fn with_value(&self, line: &KeyLine<'_>, value: &str) -> Vec<u8> {
         let gap = match line.has_separator {
             false => self.separator.as_str(),
             // `key =` becomes `key = value`.
-            true if line.value.is_empty() && start.ends_with(&format!(" {}", self.separator.trim_ascii())) => {
+            true if line.value.is_empty()
+                && line.start.ends_with(format!(" {}", self.separator.trim_ascii()).as_bytes()) =>
+            {
                 &self.separator[self.separator.trim_ascii_end().len()..]
             }
             true => "",
         };
-        format!("{start}{gap}{value}{end}")
+        [line.start, gap.as_bytes(), value.as_bytes(), line.end].concat()
     }
 
     /// The commented-out form of the key.

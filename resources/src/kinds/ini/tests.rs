@@ -142,6 +142,20 @@ fn a_comment_after_a_value_stays_where_it_is_one() {
 }
 
 #[test]
+fn a_file_in_latin1_is_edited_only_in_ascii() {
+    let file = Some(&b"[s]\nk=1 # caf\xe9\n"[..]);
+    let commented = IniSetting { comment_sign: Some(b'#'), ..setting() };
+    assert_eq!(commented.new_version(file).unwrap().unwrap().after, b"[s]\nk=v # caf\xe9\n");
+    for refused in [
+        IniSetting { value: Some("é".into()), ..setting() },
+        IniSetting { key: "é".into(), absent: true, ..setting() },
+        IniSetting { section: Some("é".into()), absent: true, ..setting() },
+    ] {
+        assert!(refused.new_version(file).unwrap_err().to_string().contains("line 2 is not UTF-8"), "{refused:?}");
+    }
+}
+
+#[test]
 fn all_lines_of_a_key_are_removed() {
     let absent = IniSetting { absent: true, value: None, ..setting() };
     assert_edits(&absent, &[("k=1\n[s]\nk=1\n;k=2\nk\n", "k=1\n[s]\n;k=2\n"), ("[t]\nk=1\n", "=")]);

@@ -9,11 +9,12 @@ use mgmt_engine::resource::Fault;
 use mgmt_host::system::lines::TextLines;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::lines::pattern::substitution::Substitution;
+use mgmt_host::system::text::TextEncoding;
 
 use crate::kinds::file::edited::read::EDITED_BYTES_MAX;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
-use crate::kinds::line::encoding::{TextEncoding, refuse_latin1};
+use crate::kinds::line::encoding::{editable_text, require_utf8};
 use crate::kinds::line::section::{is_header, refuse_repeated_section};
 use crate::kinds::line::text_file::MISSING_FILE;
 
@@ -27,15 +28,12 @@ pub(super) struct ReplaceEdit {
 impl FileEdit for ReplaceEdit {
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         let before = before.ok_or_else(|| Fault::missing(MISSING_FILE))?;
-        let encoding = TextEncoding::detect(before);
-        let text = encoding.decode(before)?;
-        for limit in self.below.iter().chain(&self.above).filter(|limit| !limit.is_ascii()) {
-            let is_limit = |line: &[u8]| line.starts_with(limit.as_bytes());
-            lines_of(&text).filter(|line| !is_limit(line)).try_for_each(|line| refuse_latin1(line, is_limit))?;
+        let text = editable_text(before)?;
+        if !(self.substitution.is_ascii() && self.below.iter().chain(&self.above).all(|limit| limit.is_ascii())) {
+            require_utf8(lines_of(&text))?;
         }
         let after = self.replace(&text)?;
         if after == *text {
-            refuse_latin1(&text, |converted| self.replace(converted).is_ok_and(|after| after != converted))?;
             return Ok(None);
         }
         if self.replace(&after).as_ref() != Ok(&after) {
@@ -47,7 +45,8 @@ impl FileEdit for ReplaceEdit {
         if str::from_utf8(&text).is_ok() && str::from_utf8(&after).is_err() {
             return Err(Fault::new("the replacement would split a character: a dot in `match` is one byte"));
         }
-        Ok(Some(EditedVersion { after: encoding.encode(after), difference: "text differs", change: "text replaced" }))
+        let after = TextEncoding::of(before).encode(after);
+        Ok(Some(EditedVersion { after, difference: "text differs", change: "text replaced" }))
     }
 }
 
@@ -152,13 +151,16 @@ mod tests {
     }
 
     #[test]
-    fn a_match_in_latin1_is_not_overlooked() {
-        let substitution = Substitution::new("café", "thé").ok().unwrap();
-        let edit = ReplaceEdit { substitution, below: None, above: None };
-        assert!(edit.new_version(Some(b"caf\xe9\n")).unwrap_err().to_string().contains("Latin-1"));
-        assert_eq!(edit.new_version(Some(b"th\xc3\xa9\nRen\xe9\n")), Ok(None));
-        let limited = ReplaceEdit { above: Some("René".to_owned()), ..edit };
-        assert!(limited.new_version(Some(b"Ren\xe9\ncaf\xc3\xa9\n")).unwrap_err().to_string().contains("Latin-1"));
+    fn a_file_in_latin1_is_edited_only_in_ascii() {
+        let edit = |expression, replacement, above: Option<&str>| {
+            let substitution = Substitution::new(expression, replacement).ok().unwrap();
+            let edit = ReplaceEdit { substitution, below: None, above: above.map(Into::into) };
+            edit.new_version(Some(b"tea\ncaf\xe9\n"))
+        };
+        for refused in [edit("café", "x", None), edit("tea", "thé", None), edit("tea", "x", Some("café"))] {
+            assert!(refused.unwrap_err().to_string().contains("line 2 is not UTF-8"));
+        }
+        assert_eq!(edit("tea", "x", None).unwrap().unwrap().after, b"x\ncaf\xe9\n");
     }
 
     #[test]

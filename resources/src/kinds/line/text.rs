@@ -12,7 +12,7 @@ use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 use crate::kind::{FormerBlock, ParamProblem};
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
-use crate::kinds::line::encoding::refuse_latin1;
+use crate::kinds::line::encoding::require_utf8;
 use crate::kinds::line::section::{is_header, refuse_repeated_section, section_end};
 use crate::kinds::line::text_file::{PartChange, edit_text};
 
@@ -56,24 +56,12 @@ pub(super) enum InsertPosition {
 }
 
 impl InsertPosition {
-    /// Fails if the file has the line that the position refers to in Latin-1.
-    fn refuse_latin1_anchor(&self, lines: &TextLines<'_>) -> Result<(), Fault> {
-        let anchor = match self {
-            Self::End => return Ok(()),
-            Self::Below(text) | Self::After(text) | Self::Above(text) | Self::Before(text) => {
-                &LinePattern::Starts(text.clone())
-            }
-            Self::BelowMatch(pattern) => pattern,
-        };
-        if anchor.is_ascii() {
-            return Ok(());
+    fn is_ascii(&self) -> bool {
+        match self {
+            Self::End => true,
+            Self::Below(text) | Self::After(text) | Self::Above(text) | Self::Before(text) => text.is_ascii(),
+            Self::BelowMatch(pattern) => pattern.is_ascii(),
         }
-        // Unlike a version of the line, an anchor may be a comment.
-        let is_anchor = |text: &[u8]| anchor.matches(text);
-        lines
-            .texts(0, lines.count())
-            .filter(|text| !is_anchor(text))
-            .try_for_each(|text| refuse_latin1(text, is_anchor))
     }
 }
 
@@ -117,25 +105,6 @@ impl ManagedPart {
     }
 }
 
-/// Fails if the region has the line, or a version of it, in Latin-1.
-fn refuse_latin1_versions(
-    lines: &TextLines<'_>,
-    region: &Range<usize>,
-    line: Option<&str>,
-    versions: Option<&LinePattern>,
-) -> Result<(), Fault> {
-    if line.is_none_or(str::is_ascii) && versions.is_none_or(LinePattern::is_ascii) {
-        return Ok(());
-    }
-    let is_meant = |text: &[u8]| {
-        line.is_some_and(|line| line.as_bytes() == text) || versions.is_some_and(|it| it.matches_active(text))
-    };
-    lines
-        .texts(region.start, region.end)
-        .filter(|text| !is_meant(text))
-        .try_for_each(|text| refuse_latin1(text, is_meant))
-}
-
 impl FileEdit for PartEdit {
     fn scope(&self) -> Option<&dyn PartScope> {
         Some(self)
@@ -143,18 +112,16 @@ impl FileEdit for PartEdit {
 
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
         edit_text(before, self.absent, self.create, |lines| {
-            self.position.refuse_latin1_anchor(lines)?;
+            if !self.is_ascii() {
+                require_utf8(lines.texts(0, lines.count()))?;
+            }
             match &self.part {
                 ManagedPart::Line { line, versions } => {
                     self.require_single_section(lines, line.as_deref(), versions.as_ref())?;
                     let region = self.region(lines);
-                    refuse_latin1_versions(lines, &region, line.as_deref(), versions.as_ref())?;
                     self.edit_line(lines, region, line.as_deref(), versions.as_ref())
                 }
-                ManagedPart::Block { lines: wanted, begin, end } => {
-                    refuse_latin1_versions(lines, &(0..lines.count()), Some(begin), None)?;
-                    self.edit_block(lines, wanted, begin, end)
-                }
+                ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
             }
         })
     }
@@ -218,6 +185,19 @@ impl PartScope for PartEdit {
 }
 
 impl PartEdit {
+    /// Whether all text that the edit looks for or writes is ASCII.
+    fn is_ascii(&self) -> bool {
+        self.position.is_ascii()
+            && match &self.part {
+                ManagedPart::Line { line, versions } => {
+                    line.as_deref().is_none_or(str::is_ascii) && versions.as_ref().is_none_or(LinePattern::is_ascii)
+                }
+                ManagedPart::Block { lines, begin, .. } => {
+                    begin.is_ascii() && (self.absent || lines.iter().all(|line| line.is_ascii()))
+                }
+            }
+    }
+
     fn require_single_section(
         &self,
         lines: &TextLines<'_>,
@@ -283,7 +263,7 @@ impl PartEdit {
                 return Ok(None);
             }
             let numbers = lines.positions(is_other_version).into_iter().filter(|number| (start..end).contains(number));
-            lines.replace_each(numbers.map(|number| (number, line)));
+            lines.replace_each(numbers.map(|number| (number, line.as_bytes())));
             return Ok(Some(("line differs", "line set")));
         }
         let replaced = lines.replace(position, line);
@@ -508,22 +488,26 @@ mod tests {
     }
 
     #[test]
-    fn a_line_in_latin1_is_not_overlooked() {
-        let file = Some(&b"caf\xe9=1\nname=Ren\xe9\n"[..]);
-        let absent = PartEdit { absent: true, ..line("café=1") };
-        let above = PartEdit { position: InsertPosition::Above("café=".into()), ..line("x=1") };
-        for edit in [absent, above, line("café=1"), version("café=2", "café="), matched("x=2", "^café=")] {
-            assert!(edit.new_version(file).unwrap_err().to_string().contains("Latin-1"), "{edit:?}");
+    fn a_file_in_latin1_is_edited_only_in_ascii() {
+        let file = Some(&b"a\ncaf\xe9=1\nname=Ren\xe9\n"[..]);
+        let at = |position| PartEdit { position, ..line("x=1") };
+        for edit in [
+            PartEdit { absent: true, ..line("café=1") },
+            line("é"),
+            version("name=René", "name="),
+            matched("x=2", "^café="),
+            at(InsertPosition::Above("café=".into())),
+            at(InsertPosition::BelowMatch(LinePattern::expression("café").unwrap())),
+            text(ManagedPart::block("x", "# {} café").unwrap()),
+            block("é"),
+        ] {
+            assert!(edit.new_version(file).unwrap_err().to_string().contains("line 2 is not UTF-8"), "{edit:?}");
         }
-        let position = InsertPosition::BelowMatch(LinePattern::expression("café").unwrap());
-        let below_comment = PartEdit { position, ..line("x=1") }.new_version(Some(b"# caf\xe9\n"));
-        assert!(below_comment.unwrap_err().to_string().contains("Latin-1"));
-        let block = text(ManagedPart::block("x", "# {} café").unwrap());
-        let marked = block.new_version(Some(b"# BEGIN caf\xe9\nx\n# END caf\xe9\n"));
-        assert!(marked.unwrap_err().to_string().contains("Latin-1"));
-        let after = |edit: PartEdit| edit.new_version(file).unwrap().unwrap().after;
-        assert_eq!(after(version("name=René", "name=")), b"caf\xe9=1\nname=Ren\xc3\xa9\n");
-        assert_eq!(after(line("é")), b"caf\xe9=1\nname=Ren\xe9\n\xc3\xa9\n");
+        assert_eq!(
+            version("name=Rene", "name=").new_version(file).unwrap().unwrap().after,
+            b"a\ncaf\xe9=1\nname=Rene\n"
+        );
+        assert_eq!(PartEdit { absent: true, ..block("é") }.new_version(file), Ok(None));
     }
 
     #[test]
@@ -654,9 +638,16 @@ mod tests {
         let versions = Some(LinePattern::expression("k=").unwrap().exact());
         let exact = text(ManagedPart::Line { line: Some("k=1".to_owned()), versions });
         let mut parts = Vec::new();
-        for edit in
-            [line("k=1"), line("[s] x"), version("k=1", "k="), matched("k=2", "^#?k"), exact, block("1\n2"), block("")]
-        {
+        for edit in [
+            line("k=1"),
+            line("é"),
+            line("[s] x"),
+            version("k=1", "k="),
+            matched("k=2", "^#?k"),
+            exact,
+            block("1\n2"),
+            block(""),
+        ] {
             let named = [Above, After, Before, Below].map(|position| position("[s]".to_owned()));
             for position in named.into_iter().chain([End, BelowMatch(LinePattern::expression("s").unwrap())]) {
                 for (absent, append) in [(false, true), (false, false), (true, true)] {

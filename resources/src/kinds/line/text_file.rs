@@ -10,6 +10,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::system::lines::TextLines;
 use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::text::TextEncoding;
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
@@ -18,7 +19,7 @@ use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::UNSAFE_WRITES;
 use crate::kinds::file::edited::sleep::PartScope;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
-use crate::kinds::line::encoding::TextEncoding;
+use crate::kinds::line::encoding::editable_text;
 use crate::objects::{DeclaredObjects, Evidence, ManagedObject, Remedy};
 
 /// The parameter `create`.
@@ -124,11 +125,10 @@ pub(crate) fn edit_text(
         return Err(Fault::missing(MISSING_FILE));
     }
     let before = before.unwrap_or_default();
-    let encoding = TextEncoding::detect(before);
-    let text = encoding.decode(before)?;
+    let text = editable_text(before)?;
     let mut lines = TextLines::parse(&text);
     let Some((difference, change)) = edit(&mut lines)? else { return Ok(None) };
-    Ok(Some(EditedVersion { after: encoding.encode(lines.into_bytes()), difference, change }))
+    Ok(Some(EditedVersion { after: TextEncoding::of(before).encode(lines.into_bytes()), difference, change }))
 }
 
 /// The things of a resource with this part. The ledger gets no text of a sensitive one.

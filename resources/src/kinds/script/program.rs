@@ -16,6 +16,7 @@ use mgmt_host::shell::quoted;
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::create_private_directories;
 use mgmt_host::system::process::RunError;
+use mgmt_host::system::text::TextEncoding;
 use rustix::fs::{MemfdFlags, StatVfsMountFlags, memfd_create, statvfs};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -76,8 +77,10 @@ impl ScriptFolder {
         let why = match run.bytes.split(|byte| *byte == b'\n').next().unwrap_or_default() {
             _ if !run.is_executable => &format!("is not executable. Run: chmod +x {path}"),
             [0x7f, b'E', b'L', b'F', ..] => return Ok(Vec::new()),
-            [0xef, 0xbb, 0xbf, ..] => "begins with a byte-order mark: save it as UTF-8 without one",
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "is saved as UTF-16: save it as UTF-8",
+            line if TextEncoding::of(line) == TextEncoding::Utf8 => {
+                "begins with a byte-order mark: save it as UTF-8 without one"
+            }
+            line if TextEncoding::of(line).is_utf16() => "is saved as UTF-16: save it as UTF-8",
             line if line.contains(&b'\r') => "has Windows line endings (CRLF): save it with Unix line endings (LF)",
             [b'#', b'!', line @ ..] if !line.trim_ascii().is_empty() => {
                 let line = String::from_utf8_lossy(line.trim_ascii());

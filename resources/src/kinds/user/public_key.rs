@@ -1,18 +1,15 @@
 //! Decodes a line of `authorized_keys` as `ssh-keygen -l` does, but does not verify the signature of a certificate. Pure.
 
-mod curve;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use ssh_key::public::{EcdsaPublicKey, KeyData};
+use ssh_key::{Certificate, Mpint, PublicKey};
 
 /// The limits of OpenSSH.
-const RSA_BITS_MIN: usize = 1024;
-const NUMBER_BITS_MAX: usize = 16384;
+const RSA_BITS: std::ops::RangeInclusive<usize> = 1024..=16384;
 const BLANKS: [char; 2] = [' ', '\t'];
 
 /// Whether a line has a whole key, at its start or after its options.
 pub(super) fn is_readable(line: &str) -> bool {
-    read_text(line).or_else(|| read_text(after_options(line)?)).is_some()
+    starts_with_key(line) || after_options(line).is_some_and(starts_with_key)
 }
 
 /// Options end at the first blank outside of quotes.
@@ -26,75 +23,36 @@ fn after_options(line: &str) -> Option<&str> {
     Some(line.split_once(is_end)?.1)
 }
 
-fn read_text(text: &str) -> Option<()> {
-    let mut words = text.split(BLANKS).filter(|word| !word.is_empty());
-    let (name, bytes) = (words.next()?, STANDARD.decode(words.next()?).ok()?);
-    let mut fields = KeyFields(&bytes);
-    fields.exactly(name)?;
-    match name.strip_suffix("-cert-v01@openssh.com") {
-        Some(algorithm) => fields.certificate(algorithm),
-        None if name.starts_with("sk-") => fields.key(name.strip_suffix("@openssh.com")?),
-        None => fields.key(name),
-    }?;
-    fields.0.is_empty().then_some(())
+fn starts_with_key(text: &str) -> bool {
+    let key = Vec::from_iter(text.split(BLANKS).filter(|word| !word.is_empty()).take(2)).join(" ");
+    PublicKey::from_openssh(&key).is_ok_and(|key| is_valid(key.key_data()))
+        || Certificate::from_openssh(&key).is_ok_and(|certificate| is_valid(certificate.public_key()))
 }
 
-/// The unread rest of a key, in the encoding of RFC 4251. Each function gives `None` for a wrong field.
-struct KeyFields<'k>(&'k [u8]);
-
-impl<'k> KeyFields<'k> {
-    fn bytes(&mut self, count: usize) -> Option<&'k [u8]> {
-        let (bytes, rest) = self.0.split_at_checked(count)?;
-        self.0 = rest;
-        Some(bytes)
+/// What OpenSSH checks beyond the format.
+fn is_valid(key: &KeyData) -> bool {
+    match key {
+        KeyData::Ed25519(_) | KeyData::SkEd25519(_) | KeyData::Dsa(_) => true,
+        KeyData::Rsa(key) => RSA_BITS.contains(&bit_count(key.n())),
+        KeyData::Ecdsa(key) => is_on_curve(key),
+        KeyData::SkEcdsaSha2NistP256(key) => is_on_curve(&EcdsaPublicKey::NistP256(*key.ec_point())),
+        _ => false,
     }
+}
 
-    fn string(&mut self) -> Option<&'k [u8]> {
-        let length = u32::from_be_bytes(self.bytes(4)?.try_into().ok()?);
-        self.bytes(length.try_into().ok()?)
-    }
+fn bit_count(number: &Mpint) -> usize {
+    let bytes = number.as_bytes();
+    bytes.first().map_or(0, |first| 8 * bytes.len() - first.leading_zeros() as usize)
+}
 
-    fn strings(&mut self, count: usize) -> Option<()> {
-        (0..count).try_for_each(|_| self.string().map(drop))
-    }
-
-    fn exactly(&mut self, text: &str) -> Option<()> {
-        (self.string()? == text.as_bytes()).then_some(())
-    }
-
-    /// A number that is not negative.
-    fn number(&mut self, bits_min: usize) -> Option<()> {
-        let bytes = self.string().filter(|bytes| bytes.first().is_none_or(|first| *first < 0x80))?;
-        let first = bytes.iter().position(|byte| *byte != 0);
-        let bits = first.map_or(0, |at| 8 * (bytes.len() - at) - bytes[at].leading_zeros() as usize);
-        (bits_min..=NUMBER_BITS_MAX).contains(&bits).then_some(())
-    }
-
-    fn key(&mut self, algorithm: &str) -> Option<()> {
-        match algorithm {
-            "ssh-ed25519" => (self.string()?.len() == 32).then_some(()),
-            "ssh-rsa" => self.number(0).and_then(|()| self.number(RSA_BITS_MIN)),
-            "ssh-dss" => (0..4).try_for_each(|_| self.number(0)),
-            "sk-ssh-ed25519" | "sk-ecdsa-sha2-nistp256" => {
-                self.key(algorithm.strip_prefix("sk-")?)?;
-                let application = self.string()?;
-                (!application.iter().rev().skip(1).any(|byte| *byte == 0)).then_some(())
-            }
-            _ => {
-                let curve = algorithm.strip_prefix("ecdsa-sha2-")?;
-                self.exactly(curve)?;
-                curve::has_point(curve, self.string()?).then_some(())
-            }
-        }
-    }
-
-    fn certificate(&mut self, algorithm: &str) -> Option<()> {
-        self.string()?; // nonce
-        self.key(algorithm)?;
-        self.bytes(12)?; // serial number, type
-        self.strings(2)?; // id, principals
-        self.bytes(16)?; // validity
-        self.strings(5) // options, extensions, reserved, authority, signature
+/// After a mistyped character, a key is no point of its curve.
+fn is_on_curve(key: &EcdsaPublicKey) -> bool {
+    // OpenSSH takes only the uncompressed form.
+    let point @ [4, ..] = key.as_sec1_bytes() else { return false };
+    match key {
+        EcdsaPublicKey::NistP256(_) => p256::PublicKey::from_sec1_bytes(point).is_ok(),
+        EcdsaPublicKey::NistP384(_) => p384::PublicKey::from_sec1_bytes(point).is_ok(),
+        EcdsaPublicKey::NistP521(_) => p521::PublicKey::from_sec1_bytes(point).is_ok(),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Finds the paths that a text or a link refers to. Never keeps any of the text.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use mgmt_host::system::lines::comments::is_comment;
 use mgmt_host::system::paths::{RealPaths, normalize_path, paths_in_text, remote_mounts};
+use mgmt_host::system::text::{TextEncoding, decode_lossy};
 
 /// The start of a file that tells whether the file is binary.
 pub(super) const HEAD_BYTES: usize = 1024;
@@ -27,32 +27,21 @@ pub(super) fn paths_in_line<'t>(line: &'t str, directory: Option<&'t Path>) -> i
 pub(super) fn is_binary(contents: &[u8]) -> bool {
     let head = &contents[..contents.len().min(HEAD_BYTES)];
     let is_control = |byte: &u8| matches!(byte, 0x01..=0x06 | 0x0e..=0x1a | 0x1c..=0x1f);
-    head.contains(&0) && !is_utf16(head) && (head.iter().any(is_control) || head.iter().all(|byte| *byte == 0))
-}
-
-fn is_utf16(contents: &[u8]) -> bool {
-    matches!(contents, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
-}
-
-/// The text of a file in any encoding that agrees with ASCII, or in UTF-16.
-fn decode(contents: &[u8]) -> Cow<'_, str> {
-    if !is_utf16(contents) {
-        return String::from_utf8_lossy(contents);
-    }
-    let unit = if contents[0] == 0xff { u16::from_le_bytes } else { u16::from_be_bytes };
-    String::from_utf16_lossy(&Vec::from_iter(contents.as_chunks().0.iter().copied().map(unit))).into()
+    head.contains(&0)
+        && !TextEncoding::of(head).is_utf16()
+        && (head.iter().any(is_control) || head.iter().all(|byte| *byte == 0))
 }
 
 /// The lines of a managed file or of a remnant, without `#` comments. A binary file has none.
 pub(super) fn managed_lines(contents: &[u8]) -> Vec<String> {
-    let text = if is_binary(contents) { "".into() } else { decode(contents) };
+    let text = if is_binary(contents) { "".into() } else { decode_lossy(contents) };
     let is_hash_comment = |line: &str| line.trim_start().starts_with('#') && is_comment(line.as_bytes());
     text.lines().filter(|line| !is_hash_comment(line)).map(str::to_owned).collect()
 }
 
 /// The lines that may be in effect, without their comments. Whatever could be either is in effect.
 fn active_lines(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r', '\0']).map(str::trim);
+    let lines = text.split(['\n', '\r', '\0']).map(str::trim);
     let mut is_continued = false;
     lines.filter(|line| !line.is_empty()).filter_map(move |line| {
         let lacks_space = line.strip_prefix("//").is_some_and(|rest| !rest.starts_with(char::is_whitespace));
@@ -138,7 +127,7 @@ impl<'p> Targets<'p> {
 
     pub(super) fn in_text(&mut self, contents: &[u8]) -> Found {
         let mut found = Found::new();
-        for line in active_lines(&decode(contents)).filter(|line| line.contains('/')) {
+        for line in active_lines(&decode_lossy(contents)).filter(|line| line.contains('/')) {
             // What follows a variable is not an absolute path.
             let words = line.replace("}/", "$/").replace(['[', ']', '{', '}', '\\'], " ");
             for word in paths_in_line(&words, None) {

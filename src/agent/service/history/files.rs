@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use mgmt_base::failure::Failure;
 use mgmt_base::time::parse_past;
 use mgmt_host::system::files::{create_private_directories, if_present, paths_in};
+use mgmt_host::system::text::without_mark;
 use serde::{Deserialize, Serialize};
 
 use super::entry::{HistoryEntry, HistoryHead};
@@ -201,7 +202,7 @@ impl HistoryFiles {
 fn read_line(reader: &mut BufReader<File>) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     reader.take(HISTORY_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-    Ok(line.strip_prefix("\u{feff}".as_bytes()).map(<[u8]>::to_vec).unwrap_or(line))
+    Ok(without_mark(&line).to_vec())
 }
 
 fn first_line(path: &Path) -> io::Result<serde_json::Value> {

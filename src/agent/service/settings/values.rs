@@ -107,16 +107,23 @@ pub(super) fn etcd_rights(node: YamlNode<'_>) -> Result<Rights, ValueError> {
     Ok(rights)
 }
 
-/// A bare number is refused, because it could mean bytes or MiB.
+/// All units are powers of 1024. A bare number is refused, because it could mean bytes or MiB.
 fn parse_size(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let shift = match &*unit.trim().to_ascii_lowercase() {
-        "" if number == "0" => 0,
-        "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(1 << shift)
+    let has_unit = text.trim_end().ends_with(char::is_alphabetic);
+    parse_size::Config::new().with_binary().parse_size(text).ok().filter(|bytes| has_unit || *bytes == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_needs_its_unit() {
+        for (text, bytes) in [("0", 0), ("7b", 7), ("2k", 2 << 10), ("64 MB", 64 << 20), ("1.5GiB", 3 << 29)] {
+            assert_eq!(parse_size(text), Some(bytes), "{text}");
+        }
+        for text in ["", "64", "64 ", "1e3", "MiB", "-1M", "1,5G", "64 apples", "99999999999G"] {
+            assert_eq!(parse_size(text), None, "{text}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use mgmt_host::system::text::TextEncoding;
 use mgmt_site::document;
 
 /// Ansible looks for these beside the inventory.
@@ -45,7 +46,7 @@ fn has_mark(path: &Path) -> bool {
     let mut start = [0; 3];
     path.is_file()
         && fs::File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok()
-        && matches!(start, [0xef, 0xbb, 0xbf] | [0xff, 0xfe, _] | [0xfe, 0xff, _])
+        && TextEncoding::of(&start) != TextEncoding::Unmarked
 }
 
 fn is_directory_link(path: &Path) -> bool {

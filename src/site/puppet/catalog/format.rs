@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use mgmt_base::diagnostic::GraphProblem;
+use mgmt_host::system::text;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
@@ -104,9 +105,7 @@ impl Catalog {
 
     /// Reads a file as a catalog. Returns `None` if it is not meant as one.
     pub(in crate::puppet) fn parse(bytes: &[u8]) -> Option<Result<Self, GraphProblem>> {
-        let has_mark = matches!(bytes, [0xef | 0xfe | 0xff, ..]);
-        let decoded = has_mark.then(|| document::decode(bytes).ok()).flatten();
-        let bytes = decoded.as_ref().map_or(bytes, |text| text.as_bytes());
+        let bytes = &*text::decode(bytes).ok()?;
         let is_graph_key =
             |line: &[u8]| [&b"graph:"[..], b"resources:", b"sections:"].iter().any(|key| line.starts_with(key));
         let mut before_json = bytes.split(|byte| *byte == b'\n').take_while(|line| !line.starts_with(b"{"));

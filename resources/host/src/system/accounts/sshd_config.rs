@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::config_files::{ConfigFiles, IncludeBudget};
 use crate::system::paths::glob::{self, NameGlob};
+use crate::system::text::decode_lossy;
 
 pub const MAIN_FILE: &str = "/etc/ssh/sshd_config";
 pub const DROP_IN_DIRECTORY: &str = "/etc/ssh/sshd_config.d";
@@ -30,8 +31,8 @@ pub struct SshdSetting {
 impl SshdSetting {
     /// `None` for a comment or an empty line.
     pub fn parse(line: &str) -> Option<Self> {
-        let line = line.trim_start_matches('\u{feff}').trim();
-        let (keyword, rest) = line.split_once(|sign: char| sign.is_whitespace() || sign == '=')?;
+        let line = decode_lossy(line.as_bytes());
+        let (keyword, rest) = line.trim().split_once(|sign: char| sign.is_whitespace() || sign == '=')?;
         let words = rest.trim_start().trim_start_matches('=').split_whitespace();
         let arguments = words.take_while(|word| !word.starts_with('#')).map(|word| word.trim_matches('"').to_owned());
         let setting = Self {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{Durability, create_private_directories, ignore_missing, paths_in, replace_file, sync_directory};
+use crate::system::text::without_mark;
 
 /// Far above the largest file, the list of all resources.
 const STATE_BYTES_MAX: u64 = 256 << 20;
@@ -115,7 +116,7 @@ impl<T> StateFile<T> {
         let (Damage::Refuse(advice) | Damage::Discard(advice)) = self.on_damage;
         let decoded = match self.read() {
             Err(StateError::Io { error, .. }) if error.kind() == ErrorKind::InvalidData => Err(error),
-            bytes => bytes?.map(|bytes| (self.decode)(without_bom(&bytes))).transpose(),
+            bytes => bytes?.map(|bytes| (self.decode)(without_mark(&bytes))).transpose(),
         };
         match decoded.map_err(|error| StateError::Damaged { path: self.path.clone(), error, advice }) {
             Err(error) if matches!(self.on_damage, Damage::Discard(_)) => {
@@ -225,11 +226,6 @@ impl<T> StateFile<T> {
     }
 }
 
-/// An editor may have added one.
-fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(super::UTF8_MARK).unwrap_or(bytes)
-}
-
 fn stated_version(bytes: &[u8]) -> Option<u64> {
     #[derive(Deserialize)]
     struct Stated {
@@ -237,5 +233,5 @@ fn stated_version(bytes: &[u8]) -> Option<u64> {
     }
     // Spares a long file without a version from being parsed twice.
     memchr::memmem::find(bytes, b"\"format_version\"")?;
-    Some(Stated::deserialize(&mut serde_json::Deserializer::from_slice(without_bom(bytes))).ok()?.format_version)
+    Some(Stated::deserialize(&mut serde_json::Deserializer::from_slice(without_mark(bytes))).ok()?.format_version)
 }

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::TextLines;
+use crate::system::text::TextEncoding;
 
 /// How far a common line is searched after a difference. Without one, all that was searched counts as changed.
 const SEARCHED_LINES_MAX: usize = 256;
@@ -38,12 +39,16 @@ pub enum LineFate {
 }
 
 impl<'a> TextChange<'a> {
-    /// `None` if an edit may see other lines than the bytes have: with a byte-order mark, in UTF-16, or without line feeds.
+    /// `None` if an edit may see other lines than the bytes have, or refuse a text as a whole: with a byte-order mark or a
+    /// NUL, without line feeds, or if only one text is UTF-8.
     pub fn between(before: &'a [u8], after: &'a [u8]) -> Option<Self> {
         let is_plain = |text: &[u8]| {
-            !matches!(text, [0xef | 0xfe | 0xff, ..]) && text.contains(&b'\n') && memchr::memchr(0, text).is_none()
+            TextEncoding::of(text) == TextEncoding::Unmarked
+                && text.contains(&b'\n')
+                && memchr::memchr(0, text).is_none()
         };
-        let texts = (is_plain(before) && is_plain(after)).then_some([before, after])?;
+        let are_alike = str::from_utf8(before).is_ok() == str::from_utf8(after).is_ok();
+        let texts = (is_plain(before) && is_plain(after) && are_alike).then_some([before, after])?;
         let [before, after] = texts.map(TextLines::parse);
         let hunks = find_hunks(&before, &after);
         let changed = hunks.iter().flat_map(|Hunk { removed, added }| {

@@ -1,41 +1,37 @@
-//! Patterns for names, in two syntaxes with one matcher. Pure.
+//! Patterns for names, in two syntaxes. Pure.
 //!
 //! In both, `*` matches any text and `?` one character. Patterns for file names also have `[..]` and `\`, and case
 //! counts. Patterns for hosts, labels and resources have nothing more, and ignore case.
 
-use std::borrow::Borrow;
-use std::ops::RangeInclusive;
 use std::str::Chars;
+
+use glob::Pattern;
+use wildmatch::WildMatch;
 
 /// A pattern for one whole file name. A dot at the start of a name is an ordinary character.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NameGlob(Vec<Token>);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Token {
-    Literal(char),
-    AnyCharacter,
-    AnyText,
-    Class { negated: bool, ranges: Vec<RangeInclusive<char>> },
-}
+pub struct NameGlob(Pattern);
 
 impl NameGlob {
     /// Parses a pattern. `None` if a `[` is not closed.
+    ///
+    /// The shell's syntax is translated, because the library has neither `\` nor `[^..]`, and gives `**` its own meaning.
     pub fn parse(text: &str) -> Option<Self> {
-        let (mut rest, mut tokens) = (text.chars(), Vec::new());
+        let (mut rest, mut pattern) = (text.chars(), String::new());
         while let Some(character) = rest.next() {
-            tokens.push(match character {
-                '[' => parse_class(&mut rest)?,
-                '\\' => Token::Literal(rest.next().unwrap_or('\\')),
-                other => Token::wildcard_or_literal(other),
-            });
+            match character {
+                '*' if pattern.ends_with('*') => {}
+                '[' => pattern += &translate_class(&mut rest)?,
+                '\\' => pattern += &Pattern::escape(&rest.next().unwrap_or('\\').to_string()),
+                other => pattern.push(other),
+            }
         }
-        Some(Self(tokens))
+        Some(Self(Pattern::new(&pattern).expect("all classes are closed, and all stars are single")))
     }
 
     /// Whether the whole name matches.
     pub fn matches(&self, name: &str) -> bool {
-        matches_tokens(self.0.iter(), name.chars())
+        self.0.matches(name)
     }
 }
 
@@ -43,71 +39,28 @@ impl NameGlob {
 /// names.
 #[must_use]
 pub fn matches(pattern: &str, text: &str) -> bool {
-    if pattern.is_ascii() && text.is_ascii() {
-        let lower = |byte: u8| char::from(byte.to_ascii_lowercase());
-        return matches_tokens(pattern.bytes().map(lower).map(Token::wildcard_or_literal), text.bytes().map(lower));
-    }
-    let tokens = pattern.chars().flat_map(char::to_lowercase).map(Token::wildcard_or_literal);
-    matches_tokens(tokens, text.chars().flat_map(char::to_lowercase))
+    WildMatch::new_case_insensitive(pattern).matches(text)
 }
 
-/// The matcher. The time is bounded by the product of both lengths.
-fn matches_tokens(
-    mut tokens: impl Iterator<Item: Borrow<Token>> + Clone,
-    mut text: impl Iterator<Item = char> + Clone,
-) -> bool {
-    // After a mismatch, the last star takes one more character. Earlier stars never have to.
-    let mut last_star = None;
+/// Translates the text after a `[`. As in a shell, a `]` at the start and a `-` at either end are ordinary characters.
+fn translate_class(rest: &mut Chars<'_>) -> Option<String> {
+    let negation = if rest.as_str().starts_with(['!', '^']) { "!" } else { "" };
+    *rest = rest.as_str()[negation.len()..].chars();
+    // A `]` is ordinary only at the start, and a `!` only after it. The empty range `b-a` separates the start from the rest.
+    let (mut class_start, mut ranges) = ("b-a", String::new());
     loop {
-        let token = tokens.next();
-        let token: Option<&Token> = token.as_ref().map(Borrow::borrow);
-        if matches!(token, Some(Token::AnyText)) {
-            last_star = Some((tokens.clone(), text.clone()));
-            continue;
-        }
-        let Some(character) = text.next() else { return token.is_none() };
-        if token.is_some_and(|token| token.accepts(character)) {
-            continue;
-        }
-        let Some((after_star, unmatched)) = &mut last_star else { return false };
-        unmatched.next();
-        (tokens, text) = (after_star.clone(), unmatched.clone());
-    }
-}
-
-impl Token {
-    fn wildcard_or_literal(character: char) -> Self {
-        match character {
-            '*' => Self::AnyText,
-            '?' => Self::AnyCharacter,
-            other => Self::Literal(other),
-        }
-    }
-
-    fn accepts(&self, character: char) -> bool {
-        match self {
-            Self::Literal(literal) => *literal == character,
-            Self::AnyCharacter | Self::AnyText => true,
-            Self::Class { negated, ranges } => ranges.iter().any(|range| range.contains(&character)) != *negated,
-        }
-    }
-}
-
-/// Parses the text after a `[`. As in a shell, a `]` at the start and a `-` at either end are ordinary characters.
-fn parse_class(rest: &mut Chars<'_>) -> Option<Token> {
-    let negated = rest.as_str().starts_with(['!', '^']);
-    if negated {
-        rest.next();
-    }
-    let mut ranges = Vec::new();
-    loop {
-        let first = match rest.next()? {
-            ']' if !ranges.is_empty() => return Some(Token::Class { negated, ranges }),
+        let start = match rest.next()? {
+            ']' if !ranges.is_empty() => return Some(format!("[{negation}{class_start}{ranges}]")),
             '\\' => rest.next()?,
             other => other,
         };
         let is_range = rest.as_str().starts_with('-') && !rest.as_str().starts_with("-]");
-        ranges.push(first..=if is_range { rest.nth(1)? } else { first });
+        let end = if is_range { rest.nth(1)? } else { start };
+        if (start..=end).contains(&']') {
+            class_start = "]b-a";
+        }
+        // The neighbours of `]` take its place.
+        ranges.extend([if start == ']' { '^' } else { start }, '-', if end == ']' { '\\' } else { end }]);
     }
 }
 
@@ -127,6 +80,16 @@ mod tests {
             ("[^a]", "b", "a"),
             ("[]a-]", "] a -", "b"),
             (r"\*[\]]", "*]", "a]"),
+            ("{a,b}.(c|d)+$", "{a,b}.(c|d)+$", "a.c {a,b}x(c|d)+$"),
+            ("[ä-ü]?", "öß ä\u{fffd}", "a1 ä"),
+            ("a?**", "a\n a\n\nb", "a"),
+            ("a", "a", "a\n \na"),
+            ("[z-ax]", "x", "a m z"),
+            (r"[\!\]-a]", "! ] ^ a", r"\ b"),
+            ("[]]", "]", r"^ \ a b"),
+            ("[!z-a]", "a m z", "ab"),
+            ("[[:digit:]]", "d] :]", "1"),
+            (r"a\", r"a\", "a"),
         ] {
             let glob = NameGlob::parse(pattern).unwrap();
             assert!(matching.split(' ').all(|name| glob.matches(name)), "{pattern}");

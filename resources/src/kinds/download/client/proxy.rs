@@ -4,6 +4,8 @@
 
 use std::net::IpAddr;
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use ureq::Proxy;
 use ureq::http::Uri;
 
 use crate::kinds::download::url::DownloadUrl;
@@ -11,19 +13,13 @@ use crate::kinds::download::url::DownloadUrl;
 /// The proxies of this process, and the hosts that are reached without them.
 #[derive(Debug, Clone, Default)]
 pub(in crate::kinds::download) struct ProxySettings {
-    http: Option<Proxy>,
-    https: Option<Proxy>,
+    http: Option<ConfiguredProxy>,
+    https: Option<ConfiguredProxy>,
     direct_hosts: Vec<DirectHosts>,
 }
 
-/// A proxy server.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Proxy {
-    /// Reached by http or https.
-    Server(DownloadUrl),
-    /// A value that cannot be used, with the reason.
-    Invalid(String),
-}
+/// A proxy server, or what is wrong with its variable.
+type ConfiguredProxy = Result<Proxy, &'static str>;
 
 /// An item of NO_PROXY.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,32 +50,35 @@ impl ProxySettings {
         let direct_hosts = first(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
         let items = direct_hosts.split([',', ' ']).filter(|item| !item.is_empty());
         Self {
-            http: http.as_deref().map(Proxy::parse),
-            https: https.as_deref().map(Proxy::parse),
+            http: http.as_deref().map(parse_proxy),
+            https: https.as_deref().map(parse_proxy),
             direct_hosts: items.map(DirectHosts::parse).collect(),
         }
     }
 
     /// The proxy for this URL.
-    pub(super) fn proxy_for(&self, uri: &Uri) -> Option<&Proxy> {
+    pub(super) fn proxy_for(&self, uri: &Uri) -> Option<ConfiguredProxy> {
         let is_secure = uri.scheme_str() == Some("https");
         let proxy = if is_secure { &self.https } else { &self.http }.as_ref()?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-        (!self.direct_hosts.iter().any(|direct| direct.contains(&host, port))).then_some(proxy)
+        (!self.direct_hosts.iter().any(|direct| direct.contains(&host, port))).then(|| proxy.clone())
     }
 }
 
-impl Proxy {
-    fn parse(text: &str) -> Self {
-        let text = text.trim();
-        let with_scheme = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-        match DownloadUrl::parse(&with_scheme) {
-            Ok(url) => Self::Server(url),
-            Err(_) if with_scheme.starts_with("socks") => Self::Invalid("a SOCKS proxy, which is not supported".into()),
-            Err(_) => Self::Invalid("not a valid URL".into()),
-        }
+fn parse_proxy(text: &str) -> ConfiguredProxy {
+    const INVALID: &str = "not a valid URL";
+    let text = text.trim();
+    let with_scheme = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+    if with_scheme.starts_with("socks") {
+        return Err("a SOCKS proxy, which is not supported");
     }
+    // Passwords often have characters that a URL must escape, and ureq would refuse them.
+    let url = DownloadUrl::parse(&with_scheme).map_err(|_| INVALID)?;
+    let login = url.credentials.as_ref().map_or_else(String::new, |[user, password]| {
+        format!("{}:{}@", percent_encode(user, NON_ALPHANUMERIC), percent_encode(password, NON_ALPHANUMERIC))
+    });
+    Proxy::new(&url.uri.to_string().replacen("://", &format!("://{login}"), 1)).map_err(|_| INVALID)
 }
 
 impl DirectHosts {
@@ -152,8 +151,8 @@ mod tests {
     fn proxy(variables: &[(&str, &str)], url: &str) -> String {
         match settings(variables).proxy_for(&url.parse().unwrap()) {
             None => String::new(),
-            Some(Proxy::Server(url)) => url.to_string(),
-            Some(Proxy::Invalid(why)) => why.clone(),
+            Some(Ok(proxy)) => proxy.uri().to_string(),
+            Some(Err(why)) => why.to_owned(),
         }
     }
 
@@ -173,6 +172,14 @@ mod tests {
         let script = [("HTTP_PROXY", "http://evil"), ("REQUEST_METHOD", "GET")];
         assert_eq!(proxy(&script, "http://h/"), "", "a request to a web server may set HTTP_PROXY");
         assert_eq!(proxy(&[("all_proxy", "socks5://h:1080")], "http://h/"), "a SOCKS proxy, which is not supported");
+    }
+
+    #[test]
+    fn a_password_needs_no_escapes() {
+        let settings = settings(&[("http_proxy", r"corp\anna:ä^ @:%2F@[::1]:3128")]);
+        let proxy = settings.proxy_for(&"http://h/".parse().unwrap()).unwrap().unwrap();
+        assert_eq!((proxy.username(), proxy.password()), (Some(r"corp\anna"), Some("ä^ @:/")));
+        assert_eq!((proxy.host(), proxy.port()), ("[::1]", 3128));
     }
 
     #[test]

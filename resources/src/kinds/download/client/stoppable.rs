@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ureq::Error;
-use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, NextTimeout, Transport, time};
+use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, Either, NextTimeout, Transport, time};
 
 use mgmt_engine::resource::{StopSignal, Urgency};
 
@@ -47,10 +47,13 @@ pub(super) struct StoppableConnector;
 pub(super) struct StoppableTransport<T>(T);
 
 impl<T: Transport> Connector<T> for StoppableConnector {
-    type Out = StoppableTransport<T>;
+    type Out = Either<StoppableTransport<T>, T>;
 
-    fn connect(&self, _: &ConnectionDetails<'_>, chained: Option<T>) -> Result<Option<StoppableTransport<T>>, Error> {
-        Ok(chained.map(StoppableTransport))
+    fn connect(&self, details: &ConnectionDetails<'_>, chained: Option<T>) -> Result<Option<Self::Out>, Error> {
+        // The connection to a proxy has passed this connector already.
+        let is_wrapped = details.config.proxy().is_some();
+        Ok(chained
+            .map(|transport| if is_wrapped { Either::B(transport) } else { Either::A(StoppableTransport(transport)) }))
     }
 }
 

@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mgmt_host::system::hex::hex;
+use mgmt_host::system::text;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 
 const BEGIN: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
@@ -21,7 +22,7 @@ pub(super) struct PublicKey {
 
 /// The keys in a binary or armored file; at least one.
 pub(super) fn parse_keys(file: &[u8]) -> Result<Vec<PublicKey>, &'static str> {
-    let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
+    let file = &*text::decode(file).map_err(|_| NO_KEY)?;
     let binary =
         if file.first().is_some_and(u8::is_ascii) { dearmor(&String::from_utf8_lossy(file))? } else { file.to_vec() };
     let (mut keys, mut rest) = (Vec::<PublicKey>::new(), &binary[..]);

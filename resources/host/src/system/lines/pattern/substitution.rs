@@ -48,6 +48,15 @@ impl Substitution {
         Ok(Self { expression, pieces, required, is_within_lines })
     }
 
+    /// Whether the expression and its replacement are written in ASCII alone.
+    pub fn is_ascii(&self) -> bool {
+        let is_ascii = |piece: &ReplacementPiece| match piece {
+            ReplacementPiece::Text(text) => text.is_ascii(),
+            ReplacementPiece::Group(_) => true,
+        };
+        self.expression.as_str().is_ascii() && self.pieces.iter().all(is_ascii)
+    }
+
     /// Whether a text may have other matches with this line than without it.
     pub fn depends_on(&self, line: &[u8]) -> bool {
         !self.is_within_lines || (self.required.is_in(line) && self.expression.is_match(line))

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags};
 
 use crate::system::files::writers::fanotify_may_kill;
+use crate::system::hex::unhex;
 
 /// `FAN_REPORT_DFID_NAME`, which nix lacks: an event has the handle of a directory, and a name in it.
 const REPORT_NAMES: InitFlags = InitFlags::from_bits_retain(0xc00);
@@ -139,8 +140,7 @@ fn open_directory(path: &Path) -> io::Result<OwnedFd> {
 pub(super) fn parse_handle(file_system: u64, description: &str) -> Option<DirectoryHandle> {
     let field = |name: &str| description.split_whitespace().find_map(|word| word.strip_prefix(name));
     let (digits, handle_type) = (field("f_handle:")?, u32::from_str_radix(field("fhandle-type:")?, 16).ok()?);
-    let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Vec<u8> = digits.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
+    let bytes = unhex(digits)?;
     let header = [file_system as u32, (file_system >> u32::BITS) as u32, u32::try_from(bytes.len()).ok()?, handle_type];
     Some(header.into_iter().flat_map(u32::to_ne_bytes).chain(bytes).collect())
 }

@@ -102,7 +102,8 @@ impl<'a> Story<'a> {
             3 => Some([b"\xef\xbb\xbf", &text[..]].concat()),
             4 => Some(String::from_utf8_lossy(&text).replace('\n', "\r\n").into()),
             5..8 => Some(text[..self.random.below(text.len() + 1)].to_vec()),
-            8..20 => self.history[earlier].clone(),
+            8 => Some([b"# caf\xe9\n", &text[..]].concat()),
+            9..20 => self.history[earlier].clone(),
             _ => Some(text),
         };
         self.history.push(new);

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mgmt_base::hex::hex;
-use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::disk::simulated::SimulatedDisk;
 use mgmt_consensus::disk::{Disk as _, DiskFile as _};
 use mgmt_consensus::log_store::LogStoreOptions;
@@ -84,7 +83,7 @@ impl LightShared {
         let machine = StoreMachine::new();
         let (store, own, transfers) =
             (machine.shared(), (first.own.peer, PeerRole::Agent), tokio::sync::mpsc::channel(1));
-        let roles = Arc::new(MemberHealthTable::new(store.clone(), own, MastersPolicy::LAN, transfers.0));
+        let roles = Arc::new(MemberHealthTable::new(store.clone(), own, transfers.0));
         let masters = first.joined.members.iter().map(|member| {
             (member.peer.into(), PeerAddresses { host: member.host.clone(), addresses: member.addresses.clone() })
         });

@@ -75,7 +75,6 @@ pub struct SiteOffer {
     /// Whose access pruning must not end.
     pub operator: Operator,
     /// For `mgmt rollback`: the number of the kept version that is copied.
-    #[serde(default)]
     pub restores: Option<u64>,
 }
 
@@ -85,11 +84,10 @@ pub struct ResultWait {
     /// The name for the history.
     pub by: String,
     pub limit: Option<Duration>,
-    /// Whether the command can read the replies about verification. One of 0.3.0 cannot.
+    /// Always true. Without it, an agent of 0.4.0 sends no replies about verification.
     #[serde(default)]
     pub wants_progress: bool,
     /// The apply to follow, once the agent has installed the site. The default is the latest.
-    #[serde(default)]
     pub serial: Option<u64>,
 }
 
@@ -100,11 +98,8 @@ pub enum HandoverReply {
     Restarting,
     Ready(CopyDestination),
     Installed {
-        /// Only from an agent of 0.3.0: see [`ApplyOutcome::kept`].
-        kept: Option<PathBuf>,
         /// See [`ApplyHistory::serial`].
-        #[serde(default)]
-        serial: Option<u64>,
+        serial: u64,
     },
     Event(EventRecord),
     /// The resources that take long.
@@ -130,13 +125,9 @@ pub struct CopyDestination {
     pub site: PathBuf,
     /// The paths within `site` that the running graph manages, relative to it. Parents come first.
     pub managed: Vec<PathBuf>,
-    /// `None` from an agent of 0.3.0, which neither verifies nor rolls back.
-    #[serde(default)]
-    pub history: Option<Box<ApplyHistory>>,
+    pub history: Box<ApplyHistory>,
     /// The graph that runs now, if it is within `site`.
-    #[serde(default)]
     pub running_graph: Option<PathBuf>,
     /// The files within `site` that were edited or added since mgmt installed it, relative to it.
-    #[serde(default)]
     pub hand_edits: Vec<PathBuf>,
 }

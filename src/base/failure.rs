@@ -128,9 +128,10 @@ impl Exit {
                 "try again: there is no quorum now, another deploy is in progress, or the lock or host name is in use",
                 "Repeat the command later. `mgmt members` shows which hosts are down.",
             ),
-            Self::Outdated => {
-                exit_doc("this mgmt is too old for the mesh", "Install the version that the other hosts run.")
-            }
+            Self::Outdated => exit_doc(
+                "this mgmt is too old for the mesh, or a host is too old for this mgmt",
+                "Upgrade the older mgmt, as the message says.",
+            ),
             Self::NotAllowed => exit_doc(
                 "not allowed",
                 "Run the command as root or as the agent's user, or on a host with the role given in the message.",

@@ -12,6 +12,7 @@ pub mod host_name;
 pub mod journal;
 pub mod json;
 pub mod plural;
+pub mod release;
 pub mod state_disk;
 pub mod time;
 pub mod time_window;

@@ -5,7 +5,7 @@
 
 mod facts;
 mod health;
-mod older_agents;
+mod reported;
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,7 +14,7 @@ use mgmt_engine::report::VertexState;
 
 pub use facts::{HealthFacts, HostCondition, ResourceFacts, VerificationRole};
 pub use health::grade_host;
-pub use older_agents::{health_of_agent, health_of_peer};
+pub use reported::{health_of_agent, health_of_peer};
 
 /// Who asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,7 +21,6 @@ use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_mesh::control::key_watch::OlderChanges;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::WatchPosition;
-use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::state::machine::StoreView;
 use mgmt_store::{
     CommandBody, CommandEffect, LeaseId, PeerRole, Proposer, ReplicatedStoreClient, Revision, StoreCallError,
@@ -30,16 +29,13 @@ use tokio::sync::SemaphorePermit;
 
 use crate::access::Caller;
 use crate::messages::{HeaderOnly, ResponseHeader};
-use crate::status::{Code, Status};
+use crate::status::Status;
 
 use shown::{LeaseIds, signed};
 
 /// The version of etcd that this API reports. Clients choose their paths and features by it: Kubernetes asks watches for
 /// their progress from this one on.
 pub(crate) const ETCD_VERSION: &str = "3.5.13";
-/// Why a mesh refuses a request that it will accept at the latest feature level.
-const NEEDS_UPGRADE: &str = "binary keys, values above 256 KiB and leases above a day need feature level 6: upgrade mgmt \
-    on all hosts";
 /// The time limit of a call: several elections.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call that requires a leader fails after this time without one.
@@ -96,20 +92,12 @@ impl<P: Proposer> Service<P> {
     /// Waits until calls can be answered. Call it before each of them.
     ///
     /// # Errors
-    /// No majority has confirmed the state since the start, or the mesh has hosts of an older version.
+    /// No majority has confirmed the state since the start.
     pub async fn ready(&self) -> Result<(), Status> {
         if self.confirmed.load(Ordering::Relaxed) == 0 {
             self.catch_up(CALL_TIMEOUT).await?;
         }
-        match self.view(|view| view.keyspace.feature_level())? {
-            LEVEL_RANGES.. => Ok(()),
-            level => Err(Status::new(
-                Code::Unavailable,
-                format_args!(
-                    "the etcd API needs feature level {LEVEL_RANGES}, and the mesh has {level}: upgrade mgmt on all hosts"
-                ),
-            )),
-        }
+        Ok(())
     }
 
     /// Checks that a majority can be reached.

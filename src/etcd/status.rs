@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use mgmt_store::model::limits::{CHANGES_MAX, LevelLimits, READ_ANSWER_BYTES_MAX, TXN_READS_MAX};
-use mgmt_store::model::outcome::{Large, Missing, Quota};
+use mgmt_store::model::outcome::{Clash, Large, Missing, Quota};
 use mgmt_store::state::range_reads::RangeReadError;
 use mgmt_store::{CommandError, StoreCallError};
 
@@ -102,6 +102,7 @@ impl From<CommandError> for Status {
             }
             CommandError::QuotaExceeded(_) | CommandError::Busy { .. } => Self::TOO_MANY_REQUESTS.because(error),
             CommandError::NotAllowed(_) => Self::PERMISSION_DENIED.because(error),
+            CommandError::Conflict(Clash::FeatureLevel) => Self::new(Code::Unavailable, error),
             CommandError::Malformed | CommandError::NotFound(_) | CommandError::Conflict(_) => {
                 Self::new(Code::Internal, error)
             }

@@ -1,6 +1,6 @@
 //! Turns the advice of another host, which names commands for that host, into commands for the operator's machine.
 //!
-//! The text is changed where it is shown, so this also works for hosts of earlier releases.
+//! The text is changed where it is shown, because only the command knows from where it reached the host.
 
 use mgmt_base::host_name;
 

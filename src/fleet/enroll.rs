@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use mgmt_base::control::members::MemberList;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
+use mgmt_base::release::refuse_outdated;
 
 use crate::console::Console;
 use crate::options::EnrollArgs;
@@ -45,6 +46,9 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     if let Some(ended) = remembered.as_ref().filter(|mesh| mesh.has_ended) {
         return Err(Failure::new(Exit::Unavailable, format!("nothing was changed: {}", site.describe_end(ended)?)));
     }
+    // Before a stopped member is started. An outdated host that is in no mesh is only refused itself.
+    let members = surveys.iter().filter(|host| host.cluster.is_some());
+    refuse_outdated(&Vec::from_iter(members.filter_map(|host| host.outdated())))?;
     let cluster = remembered.as_ref().map(|mesh| &*mesh.cluster);
     let choice = decide::choose_mesh(&surveys, cluster, (site.known(), site.is_in_use), setbacks.is_empty());
     let mut mesh = match choice.or_else(|failure| setbacks.show(console).and(Err(failure)))? {
@@ -54,6 +58,7 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
             Some(steps::reach_or_start(mesh, &mut hosts, &mut site, args, console)?)
         }
     };
+    mesh.iter().try_for_each(EnrolledMesh::check_releases)?;
     // A mesh that is not founded yet has no members.
     let members = mesh.as_ref().map(EnrolledMesh::members).transpose()?.unwrap_or_default();
     let in_mesh = mesh.as_ref().filter(|_| site.known().is_some()).map(|mesh| site.open(mesh.agent()));
@@ -65,7 +70,7 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
         return remember_only(mesh, &hosts, &members, &site.name, &mut setbacks, args.plan, console);
     }
     let inherited = mesh.as_ref().zip(in_mesh.as_ref()).map(|(mesh, site)| site.inherited_labels(mesh));
-    let inherited = &inherited.unwrap_or_default();
+    let inherited = &inherited.transpose()?.unwrap_or_default();
     let situation = Situation {
         cluster: mesh.as_ref().map(EnrolledMesh::cluster),
         site: site.known(),

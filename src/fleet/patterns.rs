@@ -15,17 +15,13 @@ pub(crate) fn check_selector(
     report(known.review_selector(place, selector), exit)
 }
 
-/// Checks the patterns that hosts have found while they planned a site. An older host gives `None`.
-pub(crate) fn check_site(known: &KnownHosts, found: impl Iterator<Item = Option<SitePatterns>>) -> Result<(), Failure> {
+/// Checks the patterns that hosts have found while they planned a site.
+pub(crate) fn check_site(known: &KnownHosts, found: impl Iterator<Item = SitePatterns>) -> Result<(), Failure> {
     let mut all = SitePatterns::default();
-    for patterns in found {
-        all.is_partial |= patterns.is_none();
-        all.merge(patterns.unwrap_or_default());
-    }
+    found.for_each(|patterns| all.merge(patterns));
     if all.is_partial {
         tracing::warn!(
-            "some `hosts` entries were not checked: a host runs an older mgmt, or there are too many \
-             entries. Run `mgmt validate FOLDER --all-hosts`"
+            "some `hosts` entries were not checked, because there are too many. Run `mgmt validate FOLDER --all-hosts`"
         );
     }
     report(known.review_site(&all), Exit::Graph)

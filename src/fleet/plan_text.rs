@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
+use mgmt_agent::deploy::messages::{HostPlan, PlannedOutcome};
 use mgmt_agent::plan::entries::{PlanEntry, PlanMark};
 use mgmt_base::diff::{DIFF_LINES_MAX, shorten_diff};
 use mgmt_base::plural::{counted, some_of};
@@ -81,48 +81,31 @@ fn diff_row(diff: &str, indent: &'static str, extent: Extent) -> PlanRow {
     PlanRow::Diff { indent, text: texts.join("\n") }
 }
 
-/// A host's plan, from any release of mgmt.
+/// A host's plan, with an index of its entries.
 struct ShownPlan<'p> {
     host: &'p str,
     plan: &'p HostPlan,
-    entries: Vec<PlanEntry>,
     /// The position of each entry, by its resource without the name of the host.
     positions: BTreeMap<String, usize>,
 }
 
 impl<'p> ShownPlan<'p> {
     fn new(host: &'p str, plan: &'p HostPlan) -> Self {
-        let entries = plan.entries.clone().unwrap_or_else(|| plan.lines.iter().map(entry_of_older_host).collect());
-        let positions = entries.iter().enumerate().map(|(at, it)| (without_word(&it.resource, host), at)).collect();
-        Self { host, plan, entries, positions }
+        let positions =
+            plan.entries.iter().enumerate().map(|(at, it)| (without_word(&it.resource, host), at)).collect();
+        Self { host, plan, positions }
     }
 
     fn fails(&self) -> bool {
         !self.plan.errors.is_empty() || self.plan.resources(PlannedOutcome::Fails).next().is_some()
     }
 
-    fn entries_left_out(&self) -> usize {
-        match self.plan.entries {
-            Some(_) => self.plan.more_entries,
-            None => self.plan.changes.saturating_sub(self.plan.lines.len()),
-        }
-    }
-
     /// Equal for hosts that are shown together.
     fn likeness(&self) -> impl Ord + use<'p> {
         let HostPlan { errors, group, warnings, .. } = self.plan;
-        let marks: Vec<_> = self.positions.iter().map(|(name, at)| (name.clone(), self.entries[*at].mark)).collect();
+        let marks: Vec<_> =
+            self.positions.iter().map(|(name, at)| (name.clone(), self.plan.entries[*at].mark)).collect();
         (errors.is_empty(), group, errors, warnings, marks)
-    }
-}
-
-fn entry_of_older_host(line: &PlannedLine) -> PlanEntry {
-    let resource = line.resource.clone();
-    match line.outcome {
-        PlannedOutcome::Changes => PlanEntry::change(resource, &line.text, line.is_removal),
-        PlannedOutcome::Unknown => PlanEntry::unknown(resource, &line.text, line.is_removal),
-        PlannedOutcome::Fails => PlanEntry::failure(resource, &line.text),
-        PlannedOutcome::Held => PlanEntry::held(resource, &line.text),
     }
 }
 
@@ -142,12 +125,9 @@ pub fn host_rows(plans: &BTreeMap<String, HostPlan>, extent: Extent) -> Vec<Plan
             layout.add_group(group);
         }
     }
-    if groups.iter().skip(detailed).any(|group| !group[0].entries.is_empty()) {
+    if groups.iter().skip(detailed).any(|group| !group[0].plan.entries.is_empty()) {
         layout.rows.push(PlanRow::Text(format!("Only the first {detailed} groups are listed; --full-diff lists all.")));
     }
-    let older = plans.iter().filter(|(_, plan)| plan.entries.is_none() && plan.changes > 0).map(|(host, _)| host);
-    let older = Some(some_of(older)).filter(|hosts| !hosts.is_empty());
-    layout.rows.extend(older.map(|hosts| PlanRow::Text(format!("no diffs from {hosts}: that needs mgmt 0.3.0"))));
     layout.rows
 }
 
@@ -188,11 +168,11 @@ impl<'p> Layout<'p> {
     fn add_group(&mut self, group: &'p [ShownPlan<'p>]) {
         let first = &group[0];
         first.plan.errors.iter().for_each(|error| self.add_text(error));
-        for entry in &first.entries {
+        for entry in &first.plan.entries {
             self.rows.push(entry_row(entry, GROUP_INDENT));
             self.add_diffs(group, entry);
         }
-        if let more @ 1.. = first.entries_left_out() {
+        if let more @ 1.. = first.plan.more_entries {
             self.add_text(&format!("and {more} more"));
         }
         for warning in &first.plan.warnings {
@@ -214,7 +194,8 @@ impl<'p> Layout<'p> {
         let name = without_word(&entry.resource, group[0].host);
         let mut variants = BTreeMap::<_, BTreeSet<_>>::new();
         for (number, shown) in group.iter().enumerate() {
-            let own = if number == 0 { Some(entry) } else { shown.positions.get(&name).map(|at| &shown.entries[*at]) };
+            let own =
+                if number == 0 { Some(entry) } else { shown.positions.get(&name).map(|at| &shown.plan.entries[*at]) };
             if let Some(diff) = own.and_then(|entry| entry.diff.as_deref()) {
                 let unsent_lines = own.map_or(0, |entry| entry.unsent_lines);
                 variants.entry((diff, unsent_lines)).or_default().insert(shown.host);
@@ -248,12 +229,9 @@ mod tests {
     use super::*;
 
     fn plan(group: &str, diff: Option<&str>) -> HostPlan {
-        let text = "content differs".to_owned();
-        let entry = PlanEntry::change("file[a]".to_owned(), &text, false);
-        let line =
-            PlannedLine { resource: "file[a]".to_owned(), outcome: PlannedOutcome::Changes, text, is_removal: false };
-        let entries = diff.map(|diff| vec![PlanEntry { diff: Some(diff.to_owned()), ..entry }]);
-        HostPlan { lines: vec![line], changes: 1, group: group.to_owned(), entries, ..HostPlan::default() }
+        let entry = PlanEntry::change("file[a]".to_owned(), "content differs", false);
+        let entries = vec![PlanEntry { diff: diff.map(str::to_owned), ..entry }];
+        HostPlan { changes: 1, group: group.to_owned(), entries, ..HostPlan::default() }
     }
 
     #[test]
@@ -262,12 +240,12 @@ mod tests {
             ("web1", plan("web", Some("-1\n+2"))),
             ("web2", plan("web", Some("-1\n+2"))),
             ("web3", plan("web", Some("-0\n+2"))),
-            ("old", plan("web", None)),
+            ("private", plan("web", None)),
             ("db", plan("db", Some("-1\n+2"))),
         ];
         let rows = host_rows(&plans.map(|(host, plan)| (host.to_owned(), plan)).into(), Extent::Usual);
         let expected = [
-            "4 hosts (old, web1, web2, web3): 1 change each, shown for old",
+            "4 hosts (private, web1, web2, web3): 1 change each, shown for private",
             "  ~ file[a]: would change: content differs",
             "    on web1, web2:",
             "      -1",
@@ -278,7 +256,6 @@ mod tests {
             "db: 1 change",
             "  ~ file[a]: would change: content differs",
             "      (same diff as on web1)",
-            "no diffs from old: that needs mgmt 0.3.0",
         ];
         assert_eq!(rows.iter().flat_map(PlanRow::lines).collect::<Vec<_>>(), expected);
     }

@@ -8,7 +8,6 @@ pub mod ca;
 pub mod changes;
 pub mod join;
 pub mod leader;
-pub mod legacy;
 pub mod links;
 pub mod member_request;
 pub mod peer_query;

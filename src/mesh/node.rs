@@ -250,7 +250,7 @@ impl Node {
         let (ca_keys, ca_key_tasks) = CaKeySender::new();
         let own_role = (host.peer, role);
         let member_health = Arc::new(
-            MemberHealthTable::new(setup.store.clone(), own_role, setup.masters_policy(), transfers)
+            MemberHealthTable::new(setup.store.clone(), own_role, transfers)
                 .with_batch_bootstrap_host(setup.is_batch_bootstrap_host()),
         );
         let removed = RemovedPeers::load(&setup.mesh_dir);

@@ -6,7 +6,6 @@ pub(crate) mod single_host;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use mgmt_consensus::wire::feed::PeerMessage;
 use mgmt_consensus::{Participant, PeerId, StateMachine};
 use mgmt_store::model::limits::LEVEL_ATTACHED;
@@ -20,7 +19,6 @@ use mgmt_store::client::replica_proposer::RenewalFuture;
 use mgmt_store::{AttemptError, LeaseId, ReplicaProposer, StoreMachine};
 
 use crate::messages::MessageError;
-use crate::messages::legacy::{self, LegacyForm};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::messages::peer_query::PeerQuery;
 
@@ -113,33 +111,12 @@ pub async fn send_request<G: Platform, M: StateMachine>(
     request: &MemberRequest,
     timeout: Duration,
 ) -> Result<MemberResponse, ProposeError> {
-    let start_ms = replica.now_ms();
-    let answer = send(replica, recipient, request.encode(), timeout).await?;
-    let response = if LegacyForm::of(&answer).is_none() {
-        MemberResponse::decode(&answer)
-    } else {
-        // The host has rejected the new form without any effect. This is not remembered: the host may be upgraded at
-        // any moment, and one more round trip is cheap.
-        let remaining = timeout.saturating_sub(Duration::from_millis(replica.now_ms().saturating_sub(start_ms)));
-        match legacy::encode_request(request) {
-            Ok(message) => legacy::decode_response(request, &send(replica, recipient, Ok(message), remaining).await?),
-            Err(error) => Err(error),
-        }
+    let message = request.encode().map_err(|error| ProposeError::Refused(error.to_string()))?;
+    let answer = match recipient {
+        Recipient::Leader => replica.request_leader(message, timeout).await?,
+        Recipient::Member(id) => replica.request_member(id, message, timeout).await?,
     };
-    Ok(response.unwrap_or_else(|error| MemberResponse::unsupported(&error)))
-}
-
-async fn send<G: Platform, M: StateMachine>(
-    replica: &Participant<G, M>,
-    recipient: Recipient,
-    message: Result<Bytes, MessageError>,
-    timeout: Duration,
-) -> Result<Bytes, ProposeError> {
-    let message = message.map_err(|error| ProposeError::Refused(error.to_string()))?;
-    match recipient {
-        Recipient::Leader => replica.request_leader(message, timeout).await,
-        Recipient::Member(id) => replica.request_member(id, message, timeout).await,
-    }
+    Ok(MemberResponse::decode(&answer).unwrap_or_else(|error| MemberResponse::unsupported(&error)))
 }
 
 /// Renews a lease at the leader.

@@ -4,7 +4,6 @@ use mgmt_testkit::host_process::HostRecipe;
 use mgmt_testkit::wait::{WAIT_MAX, wait_until};
 use rustix::process::Signal;
 
-use crate::tools::releases::RELEASE_3;
 use crate::tools::requirements;
 use crate::tools::slots::LIGHT;
 use crate::tools::test_mesh::{TestMesh, expect_success, lab_recipe};
@@ -164,34 +163,4 @@ fn no_join_takes_a_vote_that_is_needed() {
         assert_eq!(joined.code, 0, "{way}: {joined:?}");
         expect_writes(&staying);
     }
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn a_leader_of_the_third_release_keeps_its_majority() {
-    needs!(LIGHT);
-    let mut field = TestMesh::machine();
-    let old = HostRecipe { program: RELEASE_3.program(), ..field.local("old") };
-    field.peers.start(old.clone());
-    for host in ["a", "b", "c", "d"] {
-        let [seed, token] = invitation(&old, &[]);
-        field.peers.start(field.local(host).with_args(&["--seeds", &seed, "--token", &token]));
-    }
-    let new = recipe_of(&mut field, "a");
-    wait_until("two masters may fail", || may_fail(&new) == Some(2));
-    for (leader, admin) in [("a", &old), ("old", &new)] {
-        wait_until("the other version leads", || {
-            new.run_command(["cluster", "transfer", leader]).code == 0 && field.leader() == leader
-        });
-        field.peers.wait_until_formed(5, 0);
-        wait_until("the removal of a running master is refused", || {
-            let refused = admin.run_command(["cluster", "remove", "b"]);
-            assert_eq!(refused.code, 75, "{refused:?}");
-            refused.err.contains("an older mgmt")
-        });
-    }
-    expect_success(&recipe_of(&mut field, "b").run_command(["cluster", "leave"]));
-    field.peers.get("c").kill();
-    wait_until("a dead host is removed", || new.run_command(["cluster", "remove", "c"]).code == 0);
-    expect_writes(&new);
 }

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use self::login::Login;
 use crate::ssh::SSH_NEEDS;
-use crate::tools::releases::LAST_RELEASE;
+use crate::tools::releases::last_release;
 use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
 
@@ -157,7 +157,7 @@ fn each_sort_of_resource_names_its_origin_in_every_view() {
     let records =
         host.sh("mgmt events --json; journalctl -u mgmt -o export; cat /srv/hooked /var/lib/mgmt/*/history/*");
     assert!(!records.contains("hunter2"), "{records}");
-    script("systemd-host", &["put", host.name(), &LAST_RELEASE.program(), "/srv/old-mgmt"]);
+    script("systemd-host", &["put", host.name(), &last_release(), "/srv/old-mgmt"]);
     assert!(host.sh("/srv/old-mgmt audit verify; /srv/old-mgmt events --since 1h").contains("svc[idle]"));
 
     host.sh("systemd-run -u banner sh -c 'while :; do echo x >/etc/w/fought; sleep 0.1; done'");

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use self::browser::{ESCAPE, LabBrowser, TAB};
 use self::fleet::PageFleet;
-use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_2, RELEASE_4};
+use crate::tools::releases::last_release;
 use crate::tools::requirements::{Requirement, print_result};
 use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
@@ -50,10 +50,10 @@ fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
     browser.wait_for("#offline:not([hidden])", &["Not live since"]);
 }
 
-/// The hosts `lb1` and `new1` run this program, and `old1` runs that release. A command fails on the last two.
-fn mixed_fleet(release: &EarlierRelease) -> PageFleet {
+/// The hosts `lb1` and `new1` run this program, and `old1` runs the last release. A command fails on the last two.
+fn mixed_fleet() -> PageFleet {
     let host = SystemdHost::boot();
-    std::fs::copy(release.program(), host.path("/opt/old")).unwrap();
+    std::fs::copy(last_release(), host.path("/opt/old")).unwrap();
     host.run(&["ln", "-s", "old", "/opt/admin"]);
     let fleet = PageFleet::found_by(host, "/opt/admin");
     fleet.host.write("/anna/own.yaml", "resources: {exec: [{name: sync, cmd: 'false'}]}");
@@ -67,19 +67,7 @@ fn mixed_fleet(release: &EarlierRelease) -> PageFleet {
 #[test]
 fn a_host_of_the_last_release_shows_its_failures_and_its_graph() {
     needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
-    check_failures_and_graph_of(&LAST_RELEASE);
-}
-
-/// That release sends no health grade.
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn a_host_of_the_fourth_release_shows_its_failures_and_its_graph() {
-    needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
-    check_failures_and_graph_of(&RELEASE_4);
-}
-
-fn check_failures_and_graph_of(release: &EarlierRelease) {
-    let fleet = mixed_fleet(release);
+    let fleet = mixed_fleet();
     let browser = LabBrowser::start(&fleet.host);
     for agent in ["lb1", "old1"] {
         browser.open(&fleet.page(agent));
@@ -87,22 +75,6 @@ fn check_failures_and_graph_of(release: &EarlierRelease) {
         browser.follow("#hosts a", "old1");
         browser.wait_for("#wrong li", &["exec[sync]", "since 20", "own.yaml:1"]);
         browser.wait_for("#drawing .resource", &["exec[sync]"]);
-    }
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn a_host_of_the_second_release_shows_its_failures_and_names_what_it_lacks() {
-    needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
-    let fleet = mixed_fleet(&RELEASE_2);
-    let browser = LabBrowser::start(&fleet.host);
-    // The page asks an agent of this release, and then one of the older release.
-    for (agent, older) in [("lb1", "details: old1"), ("old1", "details: lb1 new1 old1")] {
-        browser.open(&fleet.page(agent));
-        browser.wait_for("#problems li", &["exec[sync]", "2 hosts: new1 old1"]);
-        browser.wait_for("#problems > div", &["run an older mgmt", older]);
-        browser.follow("#hosts a", "old1");
-        browser.wait_for("#view", &["runs an older mgmt release", "exec[sync]"]);
     }
 }
 

@@ -9,7 +9,7 @@ use mgmt_testkit::process::ProgramOutput;
 
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::laws::roots::Root;
-use crate::tools::releases::{LAST_RELEASE, RELEASE_3, RELEASE_4};
+use crate::tools::releases::last_release;
 use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
@@ -70,22 +70,6 @@ fn old_services_end_and_others_keep_working() {
 #[test]
 fn an_upgrade_from_the_last_release_prunes_nothing() {
     needs!(MEDIUM, SYSTEMD_NEEDS, RELEASE_NEEDS);
-    let program = LAST_RELEASE.program();
-    check_stories("upgrade", |host| host.control("put", &[&program, "/srv/mgmt-old"]));
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn an_upgrade_from_the_first_release_with_a_ledger_prunes_nothing() {
-    needs!(MEDIUM, SYSTEMD_NEEDS, RELEASE_NEEDS);
-    let program = RELEASE_4.program();
-    check_stories("upgrade", |host| host.control("put", &[&program, "/srv/mgmt-old"]));
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn an_upgrade_from_a_release_without_a_ledger_prunes_nothing() {
-    needs!(MEDIUM, SYSTEMD_NEEDS, RELEASE_NEEDS);
-    let program = RELEASE_3.program();
+    let program = last_release();
     check_stories("upgrade", |host| host.control("put", &[&program, "/srv/mgmt-old"]));
 }

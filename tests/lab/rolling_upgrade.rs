@@ -8,22 +8,21 @@ use std::time::{Duration, Instant};
 
 use mgmt::cli;
 use mgmt_mesh::members::versions::SUPPORTED_LEVELS;
-use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::model::record::FeatureLevels;
 use mgmt_testkit::clients;
-use mgmt_testkit::grpc::GrpcError;
-use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_testkit::process::MGMT;
 use mgmt_testkit::site_operator::SiteOperator;
-use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_within};
 use rustix::process::Signal;
 
-use crate::etcd::endpoint::{self, UNAVAILABLE, when_available};
+use crate::etcd::endpoint::{self, when_available};
 use crate::tools::network::NETWORK_NEEDS;
-use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_1, RELEASE_2, RELEASE_3, RELEASE_4};
+use crate::tools::releases::last_release;
 use crate::tools::requirements::{self, Requirement};
-use crate::tools::slots::MEDIUM;
-use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, lab_recipe};
+use crate::tools::slots::{LIGHT, MEDIUM};
+use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success};
 use crate::tools::test_size::{TIMER_DIVISOR, background_load};
 
 /// The exit code of a program that does not support the level of the mesh.
@@ -34,9 +33,6 @@ const OLD: u32 = SUPPORTED_LEVELS.max;
 const NEXT: u32 = OLD + 1;
 /// The time from the last upgrade to the rise of the level, with the real timers.
 const RISE_DELAY: Duration = Duration::from_millis(mgmt_store::state::feature_level::LEVEL_STABLE_MS);
-
-/// The first version with today's summary of a deploy, the shorter soak, and host actions such as `recheck`.
-const VERSION_0_3: [u64; 3] = [0, 3, 0];
 
 /// The recipe of the same host with the next version.
 fn next(recipe: HostRecipe) -> HostRecipe {
@@ -210,13 +206,6 @@ fn hosts_of_both_versions_join() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Turns a recipe into one whose agent is the first release.
-fn first_release() -> impl Fn(HostRecipe) -> HostRecipe {
-    let program = RELEASE_1.program();
-    let words = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(str::to_owned);
-    move |recipe| HostRecipe { replacement_program: words.to_vec(), ..recipe }
-}
-
 /// The names of the hosts that are attached.
 pub(crate) fn attached(peers: &[HostRecipe]) -> Vec<&str> {
     let is_attached =
@@ -246,33 +235,23 @@ fn site_of_release(program: &str) -> (TestMesh, SiteOperator) {
     (field, anna)
 }
 
-/// Deploys a version with one file for each host, and checks that all hosts have it. `anna` uses this program or `release`.
+/// Deploys a version with one file for each host, and checks that all hosts have it.
 #[track_caller]
-fn deploy(field: &TestMesh, anna: &SiteOperator, release: &EarlierRelease, version: usize) {
+fn deploy(field: &TestMesh, anna: &SiteOperator, version: usize) {
     let path = field.scratch.path("deployed-{{ facts.labels.name }}");
     anna.write("site/graph.yaml", format!("resources: {{file: [{{name: it, path: {path:?}, source: it}}]}}"));
     anna.write("site/it", version.to_string());
     wait_until("all hosts obey", || anna.json("deploy status")["hosts"].as_object().unwrap().len() == 5);
-    let summary = if anna.via.program == *MGMT || release.version >= VERSION_0_3 {
-        format!("Deploy complete: 5 updated. All hosts run version {version}.")
-    } else {
-        format!("{version} is done: 5 of 5 hosts")
-    };
+    let summary = format!("Deploy complete: 5 updated. All hosts run version {version}.");
     anna.run("deploy site --soak 1").shows(0, &[&summary]);
     for host in field.peers.0.keys() {
         assert_eq!(field.scratch.read(&format!("deployed-{host}")), version.to_string(), "{host}");
     }
 }
 
-/// Whether the current program would sign a shorter soak for later hosts.
-fn offers_short_soak(anna: &SiteOperator) -> bool {
-    let upgraded = SiteOperator { via: old(anna.via.clone()), ..anna.clone() };
-    upgraded.json("deploy site --plan")["later_soak_ms"].is_u64()
-}
-
-/// Restarts a host, and checks that it repairs the deployed file from what the other program has stored.
-fn restart_and_repair(field: &mut TestMesh, host: &str, to: impl Fn(HostRecipe) -> HostRecipe) {
-    restart_with_version(field, host, to);
+/// Upgrades a host, and checks that it repairs the deployed file from what the last release stored.
+fn upgrade_and_repair(field: &mut TestMesh, host: &str) {
+    restart_with_version(field, host, |recipe| old(recipe).with_args(&["--etcd-listen", endpoint::ADDRESS]));
     let file = format!("deployed-{host}");
     let deployed = field.scratch.read(&file);
     field.scratch.write(&file, "damaged");
@@ -280,248 +259,109 @@ fn restart_and_repair(field: &mut TestMesh, host: &str, to: impl Fn(HostRecipe) 
     field.peers.wait_until_formed(3, 2);
 }
 
-/// Checks that the etcd API of these hosts names the upgrade that it waits for.
-fn expect_no_etcd_api(field: &TestMesh, hosts: &[usize], level: u32) {
-    let words = format!("the mesh has {level}: upgrade mgmt on all hosts");
-    for host in hosts {
-        let refused = |result: Result<(), GrpcError>| match result.expect_err("an old host remains") {
-            GrpcError::Status(UNAVAILABLE, text) if text.contains(&words) => Ok(()),
-            other => Err(other),
-        };
-        when_available(field.network(), *host, |api| {
-            refused(api.put("lab/refused", "early", 0).map(drop))?;
-            refused(api.grant(60).map(drop))?;
-            refused(api.get("lab/old").map(drop))
-        });
-    }
-}
-
 /// Checks that the etcd API of each host has the key that the earlier release wrote, and writes for the others.
 fn expect_etcd_api(field: &TestMesh) {
     let get = |host, key| when_available(field.network(), host, |api| api.get(key)).kvs;
     for host in 1..=5 {
         assert_eq!(get(host, "lab/old")[0].value, "kept");
-        assert_eq!(get(host, "lab/refused"), []);
         when_available(field.network(), host, |api| api.put("lab/new", &host.to_string(), 0));
         assert_eq!(get(host % 5 + 1, "lab/new")[0].value, host.to_string());
     }
 }
 
-/// Only `upgraded` and p4 run this program. `anna` uses `release`, through p1.
-fn check_host_actions(release: &EarlierRelease, anna: &SiteOperator, upgraded: &str, peers: &[HostRecipe]) {
-    let through = |host: &str| SiteOperator {
-        via: peers.iter().find(|peer| peer.host == host).unwrap().clone(),
-        home: anna.home.clone(),
-    };
-    if release.version >= VERSION_0_3 {
-        for operator in [anna, &through(upgraded), &through("p1")] {
-            operator.run("on p4,p5 -- recheck").shows(0, &["p4", "p5"]);
-            operator.run("on p4,p5 -- resume --accept").shows(1, &["no held removal matches"]);
-        }
-        // Only an admin forwards these.
-        for operator in [anna, &through("p1")] {
-            operator.run("on p4,p5 -- events").shows(0, &["p4", "p5", "file[it]"]);
-            operator.run("on p4,p5 -- who file[it]").shows(0, &["p4:", "p5:", "declared at graph.yaml:1"]);
-        }
-    } else {
-        let too_old = "p5: refused: the host's mgmt is too old for this request";
-        through(upgraded).run("on p4,p5 -- recheck").shows(1, &["p4: ", too_old]);
-        through(upgraded).run("on p4,p5 -- resume --accept").shows(1, &["p4: no held changes", too_old]);
-        through(upgraded).run("on p5 -- events").shows(1, &[too_old]);
-        through("p1").run("on p4 -- who file[it]").shows(76, &["cannot forward the request", "too old", "--via"]);
+/// Checks the views and actions of a mesh in which p4 runs this program, and p5 the last release.
+fn check_host_actions(anna: &SiteOperator) {
+    wait_until("all hosts are OK", || anna.run("status --check --fleet").code == 0);
+    anna.run("on p4,p5 -- status").shows(0, &["p4: converged", "p5: converged", "health OK"]);
+    anna.run("on p4,p5 -- recheck").shows(0, &["p4", "p5"]);
+    anna.run("on p4,p5 -- resume --accept").shows(1, &["no held"]);
+    anna.run("on p4,p5 -- pause").shows(0, &["paused until"]);
+    anna.run("on p4,p5 -- resume").shows(0, &["resumed: everything"]);
+    anna.run("on p4,p5 -- prune").shows(0, &["p4, p5: no remnants"]);
+    // Only an admin forwards these.
+    if anna.via.host == "p1" {
+        anna.run("on p4,p5 -- events").shows(0, &["p4", "p5", "file[it]"]);
+        anna.run("on p4,p5 -- who file[it]").shows(0, &["p4:", "p5:", "declared at graph.yaml:1"]);
     }
-    for operator in [anna, &through(upgraded)] {
-        operator.run("on p4,p5 -- pause").shows(0, &["paused until"]);
-        operator.run("on p4,p5 -- resume").shows(0, &["resumed: everything"]);
-        operator.run("on p4,p5 -- prune").shows(0, &["p4, p5: no remnants"]);
-    }
+}
+
+/// Checks that hosts of both releases plan alike, so that they form one group with one diff.
+fn check_plan(anna: &SiteOperator) {
+    anna.write("site/it", "planned");
+    anna.run("deploy site --plan").shows(0, &["5 hosts (p1, p2, p3, p4, p5): 1 change each"]);
+    assert!(anna.json("deploy site --plan")["later_soak_ms"].is_u64());
 }
 
 #[test]
 fn the_last_release_is_upgraded_under_load_between_deploys() {
     needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
-    upgrade_between_deploys(&LAST_RELEASE);
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn the_second_release_is_upgraded_under_load_between_deploys() {
-    needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
-    upgrade_between_deploys(&RELEASE_2);
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn the_third_release_is_upgraded_under_load_between_deploys() {
-    needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
-    upgrade_between_deploys(&RELEASE_3);
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn the_fourth_release_is_upgraded_under_load_between_deploys() {
-    needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
-    upgrade_between_deploys(&RELEASE_4);
-}
-
-/// The current program refuses what the older host `p4` could not read.
-fn expect_no_planned_stop_or_restart(anna: &SiteOperator) {
-    let upgraded = SiteOperator { via: old(anna.via.clone()), ..anna.clone() };
-    for command in ["deploy site --stop-after canary", "deploy restart nginx"] {
-        upgraded.run(command).shows(76, &["nothing was changed", "not responding on p4."]);
-    }
-}
-
-fn upgrade_between_deploys(release: &EarlierRelease) {
-    let (mut field, mut anna) = site_of_release(&release.program());
-    wait_for_level(&mut field, release.level);
-    let (originals, has_etcd_api) = (field.recipes(), release.level >= LEVEL_RANGES);
-    let original = |recipe: HostRecipe| originals.iter().find(|it| it.host == recipe.host).unwrap().clone();
-    let with_etcd_api = |recipe| original(recipe).with_args(&["--etcd-listen", endpoint::ADDRESS]);
-    let earlier = |recipe| if has_etcd_api { with_etcd_api(recipe) } else { original(recipe) };
-    let current = |recipe| old(with_etcd_api(recipe));
+    let (mut field, anna) = site_of_release(&last_release());
+    let originals = field.recipes();
+    let workstation = |via: HostRecipe| SiteOperator { via, ..anna.clone() };
+    let (old_anna, new_anna) = (&anna, &workstation(old(anna.via.clone())));
     expect_success(&originals[0].run_command(["kv", "put", "lab/old", "kept"]));
-    deploy(&field, &anna, release, 1);
+    deploy(&field, old_anna, 1);
     let peers: Vec<_> = field.recipes().into_iter().map(old).collect();
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
     let before: Vec<_> = peers.iter().map(identity).collect();
     let outcome = clients::run(&peers, background_load(4), |progress| {
-        let restart = |field: &mut TestMesh, host: &str, to: &dyn Fn(HostRecipe) -> HostRecipe| {
-            restart_and_repair(field, host, to);
+        let upgrade = |field: &mut TestMesh, host: &str| {
+            upgrade_and_repair(field, host);
             assert!(progress.wait_for_change(WAIT_MAX).is_some(), "after {host}\n{}", field.peers.describe());
         };
-        // An old leader with new hosts, then a new leader with old hosts.
-        let leader = field.leader();
-        let follower = if leader == "p2" { "p3" } else { "p2" };
-        restart(&mut field, "p4", &current);
-        restart(&mut field, follower, &current);
-        let admin = field.admin();
-        wait_until("the new program leads", || admin.run_command(["cluster", "transfer", follower]).code == 0);
-        deploy(&field, &anna, release, 2);
-        if release.version >= RELEASE_4.version {
-            check_host_actions(release, &anna, follower, &peers);
+        let lead = |leader: &str| {
+            wait_until("the leader changes", || originals[0].run_command(["cluster", "transfer", leader]).code == 0);
+        };
+        upgrade(&mut field, "p4");
+        upgrade(&mut field, "p2");
+        // Each workstation deploys with a leader of each release.
+        for (leader, first_version) in [("p3", 2), ("p2", 4)] {
+            lead(leader);
+            deploy(&field, old_anna, first_version);
+            deploy(&field, new_anna, first_version + 1);
         }
-        // The old program reads what the new one has stored.
-        restart(&mut field, "p4", &earlier);
-        restart(&mut field, follower, &earlier);
-        for host in ["p1", "p5", "p2", "p3"] {
-            restart(&mut field, host, &current);
+        // Each workstation also goes through an upgraded agent.
+        for operator in [old_anna, new_anna, &workstation(originals[1].clone()), &workstation(peers[1].clone())] {
+            check_host_actions(operator);
+            check_plan(operator);
         }
-        assert_eq!(offers_short_soak(&anna), release.version >= VERSION_0_3, "p4 must be able to read the version");
-        expect_no_planned_stop_or_restart(&anna);
-        // One attached host holds the level back.
-        delay_for(2 * RISE_DELAY / *TIMER_DIVISOR);
-        wait_for_level(&mut field, release.level);
-        if has_etcd_api {
-            expect_etcd_api(&field);
-        } else {
-            expect_no_etcd_api(&field, &[1, 2, 3, 5], release.level);
+        for host in ["p1", "p5", "p3"] {
+            upgrade(&mut field, host);
         }
-        restart(&mut field, "p4", &current);
         wait_for_level(&mut field, OLD);
         expect_etcd_api(&field);
         progress.stop();
     });
-    check_outcome(&format!("from the release '{}'", release.name), &outcome);
-    anna.via = old(anna.via);
-    deploy(&field, &anna, release, 3);
-    assert!(offers_short_soak(&anna));
+    check_outcome("from the last release", &outcome);
+    deploy(&field, old_anna, 6);
+    deploy(&field, new_anna, 7);
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
     assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);
-    let words = format!("the mesh uses feature level {OLD}, but this mgmt supports 0 to {}", release.level);
-    for (host, before) in [("p3", &before[2]), ("p4", &before[3])] {
-        // The way back is open unless the level has risen.
-        if release.level == OLD {
-            restart_and_repair(&mut field, host, earlier);
-        } else {
-            restart_with_version(&mut field, host, earlier);
-            expect_outdated_exit(&mut field, host, before, &words);
-        }
-    }
 }
 
 #[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn the_first_release_has_its_agents_attached_after_the_upgrade() {
-    needs!(MEDIUM);
-    let first = first_release();
-    let mut field = TestMesh::machine();
-    for (host, masters, learners) in [("p1", 1, 0), ("p2", 1, 1), ("p3", 3, 0)] {
-        let recipe = first(field.local(host));
-        field.peers.start(recipe);
-        field.peers.wait_until_formed(masters, learners);
-    }
-    let (token, status) = (field.token(&["--uses", "3"]), field.admin().status().unwrap());
-    for host in ["a1", "a2", "a3"] {
-        let recipe = lab_recipe(&field.scratch.path(host), host).with_args(&[
-            "--seeds",
-            status["mesh"]["address"].as_str().unwrap(),
-            "--token",
-            &token,
-        ]);
-        field.peers.start(first(recipe));
-    }
-    field.peers.wait_until_formed(3, 3);
-    field.allow_test_keys();
-    let peers = field.recipes();
-    let outcome = clients::run(&peers, background_load(4), |progress| {
-        for host in ["a1", "p1", "a2", "p2", "p3", "a3"] {
-            assert!(attached(&peers).is_empty(), "while {host} has the first release");
-            restart_with_version(&mut field, host, old);
-            field.peers.wait_until_formed(3, 3);
-        }
-        assert!(
-            wait_within(WAIT_MAX, || attached(&peers) == ["a1", "a2", "a3"]).is_some(),
-            "{}",
-            field.peers.describe()
-        );
-        field.peers.wait_until_formed(3, 3);
-        assert!(progress.wait_for_change(WAIT_MAX).is_some(), "{}", field.peers.describe());
-        progress.stop();
-    });
-    check_outcome("from the first release, with agents in the group", &outcome);
-    let before = identity(&peers[0]);
-    restart_with_version(&mut field, "a1", &first);
-    expect_outdated_exit(&mut field, "a1", &before, "level");
-}
-
-#[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn the_first_release_is_upgraded_in_both_orders_under_load() {
-    needs!(MEDIUM);
-    let first = first_release();
-    for leader_first in [true, false] {
-        let mut field = TestMesh::machine();
-        let mut order = ["p1", "p2", "p3"];
-        for host in order {
-            let recipe = first(field.local(host));
-            field.peers.start(recipe);
-        }
-        field.peers.wait_until_formed(3, 0);
-        field.allow_test_keys();
-        wait_for_level(&mut field, RELEASE_1.level);
-        let (leader, peers) = (field.leader(), field.recipes());
-        order.sort_by_key(|host| (*host == leader) != leader_first);
-        let before: Vec<_> = peers.iter().map(identity).collect();
-        let outcome = clients::run(&peers, background_load(16), |progress| {
-            let [one, two, three] = order;
-            for (host, upgrade) in [(one, true), (two, true), (one, false), (three, true), (one, true)] {
-                assert_eq!(
-                    level_of_all(&mut field),
-                    Some(RELEASE_1.level.into()),
-                    "while one host has the first release"
-                );
-                restart_with_version(&mut field, host, |recipe| if upgrade { old(recipe) } else { first(recipe) });
-                field.peers.wait_until_formed(3, 0);
-                assert!(progress.wait_for_change(WAIT_MAX).is_some(), "after {host}\n{}", field.peers.describe());
-            }
-            wait_for_level(&mut field, OLD);
-            restart_with_version(&mut field, "p3", &first);
-            expect_outdated_exit(&mut field, "p3", &before[2], "level");
-            assert!(progress.wait_for_change(WAIT_MAX).is_some(), "{}", field.peers.describe());
-            progress.stop();
-        });
-        assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);
-        check_outcome(&format!("from the first release, in the order {order:?}"), &outcome);
+fn a_site_is_handed_to_an_agent_of_the_other_release() {
+    needs!(LIGHT);
+    for (agent_program, command_program) in [(last_release(), MGMT.clone()), (MGMT.clone(), last_release())] {
+        let bench = ProgramDirectory::new();
+        let host = |program| HostRecipe { program, ..HostRecipe::new(&bench.path("state"), "solo") };
+        let (mut agent, operator) = (host(agent_program), host(command_program));
+        bench.write("etc/agent.yaml", "{}");
+        agent.run_command = "agent".to_owned();
+        agent.args = vec!["--config".to_owned(), bench.path("etc/agent.yaml").display().to_string()];
+        let mut agents = HostProcesses::default();
+        agents.start(agent).process().wait_until("the agent answers", || operator.status().is_some());
+        let apply = |content: &str, more: &str| {
+            let file = format!("{{path: {:?}, content: {content}}}", bench.path("motd"));
+            bench.write("site/graph.yaml", format!("resources: {{file: [{file}], {more}}}"));
+            operator.run_command(["apply", bench.path("site").to_str().unwrap(), "--agent", "--yes", "--rollback"])
+        };
+        apply("one", "").expect_code(0);
+        apply("two", "").expect_code(0);
+        apply("broken", "exec: [{name: bad, cmd: 'false'}]").shows(1, &["rolled back"]);
+        assert_eq!(bench.read("motd"), "two");
+        operator.run_command(["rollback", "--yes"]).expect_code(0);
+        assert_eq!(bench.read("motd"), "one");
+        operator.run_command(["status", "--check"]).expect_code(0);
     }
 }

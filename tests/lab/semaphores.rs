@@ -10,7 +10,7 @@ use mgmt_testkit::process::{MGMT, TestProcess, run_to_end};
 use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 
-use crate::tools::releases::RELEASE_3;
+use crate::tools::releases::last_release;
 use crate::tools::requirements;
 use crate::tools::slots::IDLE;
 use crate::tools::test_mesh::TestMesh;
@@ -146,12 +146,12 @@ fn a_host_that_missed_its_lease_stops_its_command() {
 }
 
 #[test]
-#[ignore = "long: .ci/release earlier-releases"]
-fn holders_of_the_third_release_are_excluded_under_each_spelling() {
+fn holders_of_the_last_release_are_excluded_under_each_spelling() {
     needs!(IDLE);
-    let (bench, third_release) = (ProgramDirectory::new(), RELEASE_3.program());
+    let (bench, release) = (ProgramDirectory::new(), last_release());
     // A program, and the host whose agent it asks.
-    let (old, new, mixed) = ((&*third_release, "a"), (&**MGMT, "b"), (&**MGMT, "a"));
+    let (old, new) = ((&*release, "a"), (&**MGMT, "b"));
+    let (new_with_old_agent, old_with_new_agent) = ((&**MGMT, "a"), (&*release, "b"));
     let command = |(program, host): (&str, &str), line: &str| {
         bench.command_of(&[program], line.replace("HOST", &format!("--hostname {host}")).split(' '))
     };
@@ -171,13 +171,16 @@ fn holders_of_the_third_release_are_excluded_under_each_spelling() {
         fs::remove_file(&held).unwrap();
         assert_eq!(holder.wait_for_exit(), 0, "{}", holder.log());
     };
-    for (who, name) in [(new, "x"), (new, "cluster/x"), (mixed, "cluster/x")] {
+    for (who, name) in
+        [(new, "x"), (new, "cluster/x"), (new_with_old_agent, "cluster/x"), (old_with_new_agent, "cluster/x")]
+    {
         for old_name in ["x", "cluster/x"] {
             while_held(who, name, &|| _ = lock(old, old_name).expect_code(75));
             while_held(old, old_name, &|| _ = lock(who, name).expect_code(75));
         }
     }
-    while_held(old, "cluster/x:2", &|| _ = lock(new, "cluster/x:2").expect_code(75));
+    while_held(old, "cluster/x:2", &|| _ = lock(new, "cluster/x:2").expect_code(0));
+    while_held(new, "cluster/x:2", &|| _ = lock(old, "cluster/x:2").expect_code(0));
 
     bench.replace("g.yaml", format!("resources: {{exec: [{{name: job, cmd: {job:?}, meta: {{sema: [cluster/x]}}}}]}}"));
     member.wait_until("the resource holds the semaphore", || held.exists());

@@ -6,6 +6,7 @@
 mod archives;
 mod disks;
 mod output;
+mod remnants;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -11,6 +11,7 @@ mod health;
 mod keys;
 mod labels;
 pub(crate) mod local_fleet;
+mod outdated;
 mod output;
 mod plans;
 mod pruning;

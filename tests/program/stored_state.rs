@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use mgmt_agent::service::limits::RetentionLimits;
 use mgmt_consensus::pki::token::JoinToken;
+use mgmt_mesh::members::versions::SUPPORTED_LEVELS;
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_until_within};
 use serde_json::{Value, json};
@@ -100,6 +101,11 @@ fn wait_until_current(host: &HostRecipe) {
     wait_until("a key can be read", || host.run_command(["kv", "get", "--latest", "app/k60"]).code == 0);
 }
 
+fn wait_for_latest_level(host: &HostRecipe) {
+    let level = || host.status().and_then(|status| status["mesh"]["level"].as_u64());
+    wait_until("the level rises", || level() == Some(SUPPORTED_LEVELS.max.into()));
+}
+
 fn check_data(host: &HostRecipe) {
     wait_until_current(host);
     let get = |key: &str| host.run_command(["kv", "get", key]).expect_code(0).out.trim_end().to_owned();
@@ -136,7 +142,7 @@ fn a_mesh_of_the_first_release_opens_whole() {
     }
     hosts.wait_until_formed(3, 0);
     check_data(&c);
-    wait_until("the level rises", || c.status().unwrap()["mesh"]["level"].as_u64() > Some(1));
+    wait_for_latest_level(&c);
     assert_eq!(identities(), before);
 }
 
@@ -264,6 +270,7 @@ fn check_site_mesh(stored: &StoredSite) {
     assert_eq!(column(a, &["deploy", "list"], "versions", "/manifest/message"), json!(stored.version_messages));
     let who = ["who", &format!("{files}/a/peers")];
     assert_eq!(column(a, &who, "pauses", "/message"), json!(["golden"]));
+    wait_for_latest_level(d);
 }
 
 #[test]

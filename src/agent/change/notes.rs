@@ -59,7 +59,7 @@ pub enum LoginState {
     Untested,
 }
 
-/// What a verification is waiting for, and its findings other than pass or fail. Older hosts send no notes.
+/// What a verification is waiting for, and its findings other than pass or fail.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VerificationNotes {
@@ -94,7 +94,7 @@ pub enum LoginVerdict {
 }
 
 /// The resources that run only after verification has passed, such as those with a closed maintenance window. Their
-/// failure cannot cause a rollback. Older hosts list none.
+/// failure cannot cause a rollback.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Unverified {

@@ -13,7 +13,7 @@ use mgmt_site::host_choice::{HostLabels, HostSelector};
 
 use super::files::blobs::BlobPart;
 use super::records::{HostPermit, HostReport, HostService, LoginState, LoginTerms, Rollout, Unverified};
-use super::signed::command::{OperatorAction, OperatorCommand, SharedChanges};
+use super::signed::command::{OperatorCommand, SharedChanges};
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
 use super::signed::text::Signed;
@@ -24,11 +24,6 @@ use crate::prune::AccessEffects;
 
 /// The longest answer of a host to a question.
 pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
-/// About a host whose agent keeps no ledger.
-pub const TOO_OLD_TO_PRUNE: &str = "the host's mgmt is older than 0.2.0, and does not track remnants: upgrade it";
-/// About a host whose agent cannot read a [`HostAction`].
-pub const TOO_OLD_TO_ACT: &str = "the host's mgmt is too old for this request, which needs 0.3.0 or later: \
-    upgrade it, or run the command on the host";
 
 /// A signed text for the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,19 +67,6 @@ impl FleetQuestion {
             Self::Command(command) => &command.hosts,
         }
     }
-
-    /// What it means if an agent cannot read it.
-    pub fn why_unsupported(&self) -> Option<&'static str> {
-        match self {
-            Self::Status(_) | Self::Facts(..) => None,
-            Self::Act { .. } => Some(TOO_OLD_TO_ACT),
-            Self::Command(command) => match command.action {
-                OperatorAction::Remnants { .. } | OperatorAction::Prune { .. } => Some(TOO_OLD_TO_PRUNE),
-                OperatorAction::Act(_) => Some(TOO_OLD_TO_ACT),
-                _ => None,
-            },
-        }
-    }
 }
 
 /// The result of asking one host.
@@ -108,8 +90,7 @@ pub enum FleetAnswer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BriefStatus {
-    /// `None` from an agent up to 0.2.0.
-    pub health: Option<HostHealth>,
+    pub health: HostHealth,
     /// The version of the program.
     pub version: String,
     /// The number of the last good version of its site.
@@ -173,7 +154,8 @@ pub enum FleetRequest {
 pub struct ReachResult {
     /// The ports of the host that has asked.
     pub ports: BTreeSet<u16>,
-    /// Not used. Older hosts require it.
+    /// Always false. A host of 0.4.0 cannot decode the answer without it.
+    #[serde(default)]
     pub reaches_others: bool,
 }
 
@@ -212,7 +194,7 @@ pub enum OperatorRequest {
         host: String,
         version: (u64, ContentHash),
         signal: LoginSignal,
-        /// The account that it logs in to. 0.2.0 does not say.
+        /// The account that it logs in to. `None` if ssh does not tell.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         account: Option<String>,
     },
@@ -259,7 +241,6 @@ pub struct SiteSnapshot {
     /// The hosts that obey it.
     pub hosts: BTreeMap<String, SiteHost>,
     /// No majority of the masters has confirmed that this is the newest state.
-    #[serde(default)]
     pub is_unconfirmed: bool,
 }
 
@@ -276,8 +257,7 @@ pub struct SiteHost {
     pub is_master: bool,
     /// How long it has been silent, if the leader knows.
     pub silent_ms: Option<u64>,
-    /// Empty from an agent up to 0.3.0.
-    #[serde(default)]
+    /// The state of its `while_healthy` entries.
     pub service: HostService,
 }
 
@@ -295,7 +275,7 @@ pub enum PlannedOutcome {
     Unknown,
 }
 
-/// One change in the plan of a host, as rollouts and older programs read it. It has no contents of files.
+/// One change in the plan of a host, as rollouts read it. It has no contents of files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedLine {
     /// The resource.
@@ -304,7 +284,7 @@ pub struct PlannedLine {
     pub outcome: PlannedOutcome,
     /// The difference, or the reason.
     pub text: String,
-    /// Whether it prunes a remnant. That is no outcome, because older programs refuse an unknown one.
+    /// Whether it prunes a remnant.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removal: bool,
 }
@@ -349,30 +329,27 @@ pub struct HostPlan {
     /// The kinds of exports and the keys that it reads from the mesh.
     pub collects: BTreeSet<String>,
     /// A resource that would wait for a secret which the host cannot open, or for a file that nothing makes.
-    #[serde(default)]
     pub lacks_secret: Option<String>,
     /// The resources that verification would not cover.
     #[serde(flatten)]
     pub unverified: Unverified,
-    /// False for an older host, which names neither untried resources nor missing files.
+    /// True unless the graph has errors. Only 0.4.0 reads it, to choose the canary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_forecast: bool,
     /// About resources that would not change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The entries of `hosts` in the planned files. `None` from an older host.
+    /// The entries of `hosts` in the planned files. `None` for the graph that runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub patterns: Option<SitePatterns>,
     /// The first resources that would no longer be managed, and stay as they are.
-    #[serde(default)]
     pub released: BTreeSet<String>,
     /// The number of all of them.
-    #[serde(default)]
     pub released_count: usize,
-    /// `None` from an older host, and for the graph that runs.
+    /// `None` for the graph that runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub additions: Option<PlanAdditions>,
-    /// False for an older host, whose trial does not wait for the operator's login.
+    /// True unless the graph has errors. Only 0.4.0 reads it, to choose where the login is tested.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_login: bool,
     /// A resource that would change sshd's configuration, and notifies nothing.
@@ -396,17 +373,10 @@ pub struct HostPlan {
     /// For the host's own verification and rollback.
     #[serde(skip)]
     pub access: AccessEffects,
-    /// Only older hosts fill it. It stays for the readers of `--json`.
+    /// The plan as it is shown, within the limit of an answer. 0.4.0 omits it if the graph has errors.
     #[serde(default)]
-    pub ssh: Value,
-    /// As `ssh`.
-    #[serde(default)]
-    pub closed_logins: Vec<Value>,
-    /// The plan as it is shown, within the limit of an answer. `None` from an older host.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub entries: Option<Vec<PlanEntry>>,
+    pub entries: Vec<PlanEntry>,
     /// The number of entries that did not fit.
-    #[serde(default)]
     pub more_entries: usize,
 }
 

@@ -24,7 +24,7 @@
 //! | `step` | the leader | empty; its revision invalidates a former leader's pending decision |
 //! | `go/HOST` | the leader | the host's [`HostPermit`] |
 //! | `labels/HOST` | the leader, for an operator | the signed commands that changed the host's labels |
-//! | `h/HOST` | the leader for that host, or in older meshes the host | the host's [`HostReport`] |
+//! | `h/HOST` | the leader for that host, or the host if the report is long | the host's [`HostReport`] |
 
 mod sentences;
 
@@ -112,7 +112,7 @@ pub struct Rollout {
     /// version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub earlier: BTreeMap<u64, RolloutState>,
-    /// Empty if an older release of mgmt forwarded the version, or has been the leader since.
+    /// How the operator's SSH login is tested.
     #[serde(default, skip_serializing_if = "LoginTerms::is_empty")]
     pub logins: LoginTerms,
     /// `None` until the rollout reaches the manifest's `stop_after`.
@@ -142,8 +142,8 @@ pub enum PlannedStop {
 
 /// How `mgmt deploy` tests that the operator can still log in with SSH after the change.
 ///
-/// These terms are not in the manifest, because older hosts would reject it. Although they are unsigned, they give a
-/// master no power beyond what it already has by issuing permits and testing ports.
+/// These terms are not in the manifest. Although they are unsigned, they give a master no power
+/// beyond what it already has by issuing permits and testing ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoginTerms {
@@ -222,7 +222,7 @@ pub struct OfferReport {
     pub group: String,
     /// Why the host is waiting, or the [`RollbackReason`].
     pub why: String,
-    /// The maps that announce a service which the version would stop or restart. 0.3.0 omits this.
+    /// The maps that announce a service which the version would stop or restart.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub interrupts: BTreeSet<String>,
     #[serde(flatten)]
@@ -257,13 +257,13 @@ pub struct HostReport {
     /// The version of the newest key list that the host knows.
     pub keys: u32,
     pub labels: HostLabels,
-    /// The host's peer ID, and the labels that a replacement host with the same name inherits. Older hosts omit this.
+    /// The host's peer ID, and the labels that a replacement host with the same name inherits. Old stored reports lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<(String, HostLabels)>,
-    /// The host's version of mgmt. Releases before 0.3.0 omit this.
+    /// The host's version of mgmt. Reports that were stored before 0.3.0 lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<[u64; 3]>,
-    /// The maps in which the host's graph declares an entry with `while_healthy`. 0.3.0 omits this.
+    /// The maps in which the host's graph declares an entry with `while_healthy`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub announces: BTreeSet<String>,
 }

@@ -24,7 +24,6 @@ use mgmt_engine::{Id, Semaphore};
 use mgmt_mesh::control::api::errors::{self, RequestCaller};
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::control::lease::lease_deadlines;
-use mgmt_mesh::control::lock_name::LockName;
 use mgmt_mesh::node::Node;
 use mgmt_mesh::replica::StoreProposer;
 use mgmt_store::client::{HeldLock, LeaseState, LockError};
@@ -111,10 +110,7 @@ impl MeshSemaphoreTask {
         let locks: Vec<_> = self
             .semaphores
             .iter()
-            .filter_map(|semaphore| {
-                Some(LockName::semaphore(semaphore.cluster_name()?).spellings(semaphore.count.get()))
-            })
-            .flatten()
+            .filter_map(|semaphore| Some((semaphore.cluster_name()?.to_owned(), semaphore.count.get())))
             .collect();
         let mut ended_node: Option<Arc<Node>> = None;
         loop {
@@ -136,7 +132,7 @@ impl MeshSemaphoreTask {
                 }
                 Err(LockError::Name(error)) => return Err(Fault::new(error.to_string())),
                 Err(LockError::Call(StoreCallError::Refused(CommandError::Conflict(Clash::LockCount)))) => {
-                    // Otherwise a command of 0.1.0 has another spelling with another count, and is waited for.
+                    // Otherwise the holder with the other count has left, or has not reached this host's state yet.
                     self.count_conflict(&node).map_or(Ok(()), Err)?;
                 }
                 Err(LockError::Call(error)) if !is_temporary(error) => return Err(self.refusal(&node, error)),

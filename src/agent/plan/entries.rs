@@ -58,7 +58,7 @@ impl PlanEntry {
         }
     }
 
-    pub fn unknown(resource: String, reason: &str, is_removal: bool) -> Self {
+    fn unknown(resource: String, reason: &str, is_removal: bool) -> Self {
         let text = match is_removal {
             true => format!("removed from the graph; cannot tell whether it would be pruned, because {reason}"),
             false => format!("unknown, because {reason}"),
@@ -70,7 +70,7 @@ impl PlanEntry {
         Self::new(resource, PlanMark::Failure, format!("would fail: {fault}"))
     }
 
-    pub fn held(resource: String, reason: &str) -> Self {
+    fn held(resource: String, reason: &str) -> Self {
         Self::new(resource, PlanMark::Failure, format!("needs confirmation: {reason}"))
     }
 

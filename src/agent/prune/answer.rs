@@ -78,7 +78,7 @@ impl PruneAnswer {
 
     /// Stands for those in a signed command, which has no room for their names. It has 96 bits.
     pub fn digest(&self, host: &str, keep: bool) -> String {
-        // With `keep`, it covers all remnants, as in 0.2.0, but not their texts, which may count processes.
+        // With `keep`, it covers all remnants, but not their texts, which may count processes.
         let covered = self.remnants.iter().filter(|it| keep || it.standing == RemnantState::Pruning);
         let shown: BTreeSet<_> = covered.map(|it| (&it.resource, &it.object, (!keep).then_some(&it.text))).collect();
         format!("{:.24}", ContentHash::of(to_json((host, shown)).to_string()))

@@ -217,7 +217,7 @@ impl AgentControlHandler {
             build: crate::service::program::build_id(),
             pid: std::process::id(),
             started: rfc3339(self.started),
-            health: Some(health),
+            health,
             graph: GraphStatus { name: graph, file, vertices: vertices as u64, edges: edges as u64, error },
             mesh: self.mesh.status(),
             mesh_problem: self.mesh.problem(),

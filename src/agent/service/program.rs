@@ -52,7 +52,7 @@ impl InstalledProgram {
     /// The version of the file at the path, unless that is the program that runs.
     ///
     /// # Errors
-    /// The file is missing, does not run, or cannot be a service.
+    /// The file is missing, does not run, or is not mgmt.
     pub async fn other_version(&self) -> Result<Option<String>, Fault> {
         let identity = |path: &Path| {
             path.metadata().map(|file| (file.dev(), file.ino())).map_err(|error| Fault::path("find", path, error))
@@ -60,13 +60,11 @@ impl InstalledProgram {
         if identity(&self.0)? == identity(Path::new(RUNNING_PROGRAM))? {
             return Ok(None);
         }
-        let program = || Tool::new(self.0.to_string_lossy().into_owned()).within(VERSION_TIMEOUT);
-        let output = program().arg("--version").run_successfully().await?.stdout;
+        let program = Tool::new(self.0.to_string_lossy().into_owned()).within(VERSION_TIMEOUT);
+        let output = program.arg("--version").run_successfully().await?.stdout;
         let version = output.strip_prefix("mgmt ").and_then(|rest| rest.split_whitespace().next());
         let version =
             version.ok_or_else(|| Fault::path("use", &self.0, "its --version output is not an mgmt version"))?;
-        // The first release has no such command.
-        program().args(["agent", "--help"]).run_successfully().await?;
         Ok(Some(version.to_owned()))
     }
 

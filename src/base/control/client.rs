@@ -197,6 +197,18 @@ impl ControlClient {
         self.status_in_time(false)
     }
 
+    /// Checks that the agent runs a supported release. An agent that gives no status passes: the caller has a failure
+    /// of its own to report then.
+    ///
+    /// # Errors
+    /// The agent has to be upgraded.
+    pub fn check_release(self) -> Result<(), Failure> {
+        match self.local_status().ok().and_then(|status| status.outdated()) {
+            Some(host) => Err(host.into()),
+            None => Ok(()),
+        }
+    }
+
     /// Checks that the agent answers, whatever the form of its status.
     ///
     /// # Errors

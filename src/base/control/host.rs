@@ -22,10 +22,10 @@ pub enum HostControlRequest {
     Preview {
         /// The resources.
         resources: Vec<String>,
-        /// For an agent of an older release, which knows no `draft`: run the `check` commands on the present files.
+        /// Always false. An agent of 0.4.0 cannot decode the request without it.
+        #[serde(default)]
         validate: bool,
         /// Instead, run their `check` commands on this version of their file, and answer with the refusals.
-        #[serde(default)]
         draft: Option<std::path::PathBuf>,
     },
     /// Refresh these resources.
@@ -36,8 +36,6 @@ pub enum HostControlRequest {
     Prune,
     /// The metrics, as one text.
     Metrics,
-    /// The status, the edges and the last events, for the page of an older release.
-    Overview,
     /// The [`super::host_report::HostSummary`]. In a mesh, the status has that of each member.
     Summary,
     /// The [`EnforcedGraph`]. Fails while a change is open that may still be rolled back.

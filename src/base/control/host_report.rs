@@ -12,9 +12,8 @@ use super::health::HostHealth;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostSummary {
-    /// `None` from an agent up to 0.2.0. Read it with [`crate::verdict::health_of_peer`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub health: Option<HostHealth>,
+    /// Read it with [`crate::verdict::health_of_peer`].
+    pub health: HostHealth,
     /// The site that the host obeys, as `NAME:SHA256:HASH`.
     pub site: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -125,7 +125,7 @@ pub struct LockLine {
     pub deadlines_ms: Option<(u64, u64)>,
     /// Why the command has to stop now.
     pub lost: Option<String>,
-    /// Whether `cluster/x` is the lock `x` too. For an agent of 0.1.0 it is not.
+    /// Always true. Without it, `mgmt lock` of 0.4.0 takes `cluster/x` and `x` for two locks.
     pub has_all_spellings: bool,
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::host_report::HostSummary;
 use crate::diagnostic::Printable;
 use crate::plural::some_of;
+use crate::release::OutdatedHost;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -165,11 +166,15 @@ pub struct PeerStatus {
     /// Those with problems, up to a limit.
     pub resources: Vec<ResourceProblem>,
     pub more_resources: u64,
-    /// Also null if it runs an older release.
     pub summary: Option<HostSummary>,
 }
 
 impl PeerStatus {
+    /// This member, if it answered with a release that is no longer supported.
+    pub fn outdated(&self) -> Option<OutdatedHost> {
+        OutdatedHost::parse(&self.member.host, self.version.as_ref()?)
+    }
+
     /// What the host does not repair although nothing has failed, as a fragment that follows its name.
     pub fn standstill(&self) -> Option<String> {
         let all = self.graph.as_ref().map_or(0, |graph| graph.vertices);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::health::HostHealth;
 use super::members::{MemberRole, PeerStatus};
+use crate::release::OutdatedHost;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -23,8 +24,8 @@ pub struct AgentStatus {
     pub build: Option<String>,
     pub pid: u32,
     pub started: String,
-    /// `None` from an agent up to 0.2.0. Read it with [`crate::verdict::health_of_agent`].
-    pub health: Option<HostHealth>,
+    /// Read it with [`crate::verdict::health_of_agent`].
+    pub health: HostHealth,
     pub graph: GraphStatus,
     pub mesh: Option<MeshStatus>,
     /// Why the host is not in the mesh that it belongs to, with the way back.
@@ -97,6 +98,17 @@ pub struct SiteStatus {
 }
 
 impl AgentStatus {
+    /// This host, if its release is no longer supported.
+    pub fn outdated(&self) -> Option<OutdatedHost> {
+        OutdatedHost::parse(&self.hostname, &self.version)
+    }
+
+    /// All such hosts among this one and the members that answered.
+    pub fn outdated_members(&self) -> Vec<OutdatedHost> {
+        let others = self.peers.iter().flatten().filter(|peer| peer.member.host != self.hostname);
+        self.outdated().into_iter().chain(others.filter_map(PeerStatus::outdated)).collect()
+    }
+
     /// The number of resources in a state.
     pub fn count(&self, state: VertexState) -> u64 {
         self.counts.get(state.word()).copied().unwrap_or_default()
@@ -334,17 +346,6 @@ pub struct MembershipStep {
     pub error: Option<String>,
 }
 
-/// The answer to [`super::host::HostControlRequest::Overview`], which the page of an older release reads.
-#[derive(Debug, Serialize)]
-pub struct HostOverview {
-    #[serde(flatten)]
-    pub status: AgentStatus,
-    /// From, to, and whether the edge notifies.
-    pub edges: Vec<(String, String, bool)>,
-    /// Time and text.
-    pub events: Vec<(String, String)>,
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -362,10 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn older_and_newer_agents_are_understood() {
-        let first_release = json!({"mesh": {"stage": "member", "role": "master", "cluster": "c", "peer": "p",
-            "raft_id": 1, "may": "admin", "address": "127.0.0.1:1", "removed": true, "steps": []}});
-        assert!(AgentStatus::deserialize(first_release).unwrap().mesh.unwrap().is_removed());
+    fn newer_agents_are_understood() {
         let newer = json!({"new": 1, "exchange": {"publishing": "new"}, "mesh": {"stage": "new", "role": "witness"},
             "peers": [{"host": "a", "state": "asleep", "new": 1}]});
         let status = AgentStatus::deserialize(newer).unwrap();

@@ -1,4 +1,4 @@
-//! What a verdict is made from, and how that is read from the engine and from the status of an agent of any release.
+//! What a verdict is made from, and how that is read from the engine and from the status of an agent.
 
 use std::fmt;
 
@@ -32,17 +32,9 @@ impl HealthFacts {
             status.mesh.as_ref().and_then(HostCondition::of_mesh),
         ];
         let warnings = status.warnings.iter().cloned().map(HostCondition::Warning);
-        let of_resource = |resource: &ResourceStatus| {
-            let mut facts = ResourceFacts::of_status(resource);
-            // An older agent only counts the resources that wait for values.
-            if resource.reason.is_none() && facts.reason == Some(Reason::NotReady) && status.waiting_for_values > 0 {
-                facts.reason = Some(Reason::Value);
-            }
-            facts
-        };
         Self {
             conditions: conditions.into_iter().flatten().chain(warnings).collect(),
-            resources: status.resources.iter().chain(&status.postponed).map(of_resource).collect(),
+            resources: status.resources.iter().chain(&status.postponed).map(ResourceFacts::of_status).collect(),
         }
     }
 }
@@ -245,7 +237,7 @@ impl ResourceFacts {
         Self { state, ..Self::new(String::new(), reason) }
     }
 
-    /// An older agent gives no reason, and a newer one may give an unknown one.
+    /// A newer agent may give an unknown reason. The resource then gets the usual reason of its state.
     pub fn of_status(status: &ResourceStatus) -> Self {
         let usual = Self::of_standing(&status.standing);
         let guess = match usual.state {

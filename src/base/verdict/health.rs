@@ -1,4 +1,4 @@
-//! Turns the facts of a host into its grade and the reasons. Only the agent calls this, apart from `older_agents`.
+//! Turns the facts of a host into its grade and the reasons. Only the agent calls this.
 
 use mgmt_engine::report::VertexState;
 

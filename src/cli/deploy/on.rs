@@ -12,6 +12,7 @@ use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
+use mgmt_base::release::OutdatedHost;
 use mgmt_base::time::{rfc3339, time_after};
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::state_label;
@@ -56,6 +57,9 @@ pub(in crate::cli) fn run(args: &OnArgs, style: print::ResultStyle) -> Result<Ex
     let (mut answered, mut has_failed) = (0, false);
     ask_hosts(&link, &question, None, args.wait, |mut answers| {
         answered += answers.len();
+        if matches!(verb, OnQuestion::Status | OnQuestion::Recheck) {
+            answers.iter_mut().for_each(|(host, answer)| reject_outdated_status(host, answer));
+        }
         has_failed |= answers.values().any(|answer| !matches!(answer, FleetAnswer::Answer(_)));
         has_failed |= matches!(verb, OnQuestion::Recheck) && answers.values().any(is_failed_recheck);
         if is_data {
@@ -115,6 +119,16 @@ fn remote_target(target: &str) -> Result<ResourceSelector, Failure> {
             Err(Failure::new(Exit::Usage, format!("{target:?} is neither kind[name], a pattern nor an absolute path")))
         }
         selector => Ok(selector),
+    }
+}
+
+/// A host of an unsupported release may call itself OK, so its status is replaced with the advice to upgrade.
+fn reject_outdated_status(host: &str, answer: &mut FleetAnswer) {
+    if let FleetAnswer::Answer(value) = answer
+        && let Ok(status) = BriefStatus::deserialize(&*value)
+        && let Some(outdated) = OutdatedHost::parse(host, &status.version)
+    {
+        *answer = FleetAnswer::Refused(outdated.to_string());
     }
 }
 
@@ -233,10 +247,7 @@ fn status_lines(status: BriefStatus) -> Vec<String> {
     };
     let version = status.deployed.map_or(String::new(), |number| format!(", version {number}"));
     let summary = format!("{state}, {}{version}, mgmt {}", counted(status.resources, "resource"), status.version);
-    let (summary, reasons) = match status.health {
-        Some(health) => (format!("{summary}; health {}", health.grade), health.lines()),
-        None => (format!("{summary}; health not reported"), Vec::from_iter(status.error)),
-    };
+    let (summary, reasons) = (format!("{summary}; health {}", status.health.grade), status.health.lines());
     let problems = status.problems.iter().map(|ResourceProblem { resource, standing, fault }| {
         format!("{} {resource}: {}", state_label(standing), fault.as_deref().unwrap_or("-"))
     });

@@ -174,7 +174,7 @@ pub(in crate::cli) fn make(
     Ok(Some(GraphPlan { graph, plan, part, remnants, access, effects, corrected, age }))
 }
 
-/// The resources whose result the agent knows. An agent that is stopped, or older than 0.4.0, knows none.
+/// The resources whose result the agent knows. An agent that is stopped knows none.
 fn healthy_in_agent(graph: &Graph, host_dir: &HostDir) -> BTreeSet<Id> {
     let vertices = graph.vertices().iter().filter(|vertex| takes_agents_answer(graph, vertex));
     let mut ids: BTreeMap<_, _> = vertices.map(|vertex| (agent_fingerprint(vertex), vertex.id.clone())).collect();

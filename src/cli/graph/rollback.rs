@@ -47,11 +47,7 @@ struct OpenChangeRecord<'a> {
 }
 
 pub(in crate::cli) fn run(args: &RollbackArgs, progress: ProgressLine, style: ResultStyle) -> Result<Exit, Failure> {
-    let history = || {
-        let problem = "the agent runs an older mgmt release, which keeps no earlier sites";
-        session::history(&args.host_dir)?.ok_or_else(|| Failure::new(Exit::Unavailable, problem))
-    };
-    let mut known = history()?;
+    let mut known = session::history(&args.host_dir)?;
     if args.list {
         return list(&known, args).map(|()| Exit::Done);
     }
@@ -64,7 +60,7 @@ pub(in crate::cli) fn run(args: &RollbackArgs, progress: ProgressLine, style: Re
             return print_outcome(&outcome, args, style);
         }
         // It had no restore point, so the earlier site is applied like any other.
-        known = history()?;
+        known = session::history(&args.host_dir)?;
     }
     let version = target(&known, args.number)?;
     let site = version.kept_at.as_ref().expect("a target is kept");

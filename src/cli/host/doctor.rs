@@ -15,7 +15,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_consensus::pki::token::JoinToken;
-use mgmt_fleet::reach::{RelayRequest, Subject};
+use mgmt_fleet::reach::{AgentReach, RelayRequest, Subject};
 use mgmt_mesh::admin::doctor::{self, ConnectionResult, Finding, TrustedCluster};
 use mgmt_mesh::credentials::member_credentials::MemberCredentials;
 use mgmt_mesh::discovery::seeds;
@@ -47,10 +47,8 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
             .map_err(|e| Failure::new(Exit::Usage, format!("cannot read {}: {e}", file.display())))
     };
     let token = args.token.clone().or(args.token_file.as_ref().map(read).transpose()?);
-    let findings = match args.agent.reach_for(Subject::HostOrMesh)?.remote() {
-        Some(agent) => agent.ask(&RelayRequest::Doctor { host: args.host.clone(), token })?.0,
-        None => diagnose(&args.agent.host_dir, args.host.as_deref(), token)?,
-    };
+    let reach = args.agent.reach_for(Subject::HostOrMesh)?;
+    let findings = collect_findings(args, &reach, token)?;
     let has_problem = findings.iter().any(|finding| !finding.ok);
     if args.output.is_data() {
         args.output.print(&print::versioned(DoctorRecord { ok: !has_problem, findings: &findings }), out)?;
@@ -67,6 +65,23 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
         }
     }
     Ok(if has_problem { Exit::Failed } else { Exit::Done })
+}
+
+/// This command checks the versions itself, because a remote agent may be the outdated one, or lack the check.
+fn collect_findings(
+    args: &mesh::DoctorArgs,
+    reach: &AgentReach,
+    token: Option<String>,
+) -> Result<Vec<ShownFinding>, Failure> {
+    // If the agent gives no status, the other findings say so.
+    let status = args.host.is_none().then(|| reach.connect()?.mesh_status()).and_then(Result::ok).unwrap_or_default();
+    let mut findings = match reach.remote() {
+        _ if status.outdated().is_some() => Vec::new(),
+        Some(agent) => agent.ask(&RelayRequest::Doctor { host: args.host.clone(), token })?.0,
+        None => diagnose(&args.agent.host_dir, args.host.as_deref(), token)?,
+    };
+    findings.extend(status.outdated_members().iter().map(|host| doctor::outdated_finding(host).into()));
+    Ok(findings)
 }
 
 /// The findings about this host, or about its connection to another one.

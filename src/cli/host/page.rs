@@ -135,8 +135,7 @@ impl HostPage {
     fn fleet(&self) -> Result<FleetView, Failure> {
         let status = self.agent.connect()?.mesh_status()?;
         let is_listed = status.peers.iter().flatten().any(|peer| peer.member.host == status.hostname);
-        // An agent of an older release has no summary.
-        let own = if is_listed { None } else { self.agent.connect()?.request_host(HostControlRequest::Summary).ok() };
+        let own = if is_listed { None } else { Some(self.agent.connect()?.request_host(HostControlRequest::Summary)?) };
         let own_site = status.deploy.as_ref().and_then(|deploy| deploy.site.clone());
         let mut view = FleetView::new(status, own);
         let sites = obeyed_sites(&view, own_site.as_ref());
@@ -175,16 +174,8 @@ impl HostPage {
     }
 
     fn details(&self, host: &str) -> Result<HostDetails, Failure> {
-        self.request(&OperatorRequest::Details { host: host.to_owned() }).map_err(|failure| {
-            let reason = match failure.exit {
-                Exit::Outdated => {
-                    "that host, or the agent that this page queries, runs an older mgmt release. Upgrade it, or run \
-                     `mgmt status --all` on the host"
-                }
-                _ => &failure.to_string(),
-            };
-            Failure::new(failure.exit, format!("Cannot load the details of {host}: {reason}"))
-        })
+        self.request(&OperatorRequest::Details { host: host.to_owned() })
+            .map_err(|failure| Failure::new(failure.exit, format!("Cannot load the details of {host}: {failure}")))
     }
 }
 

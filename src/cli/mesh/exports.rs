@@ -47,7 +47,6 @@ pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failur
     }
 }
 
-/// An older agent lists no announcements, so there is a question also without items.
 fn forgetting(list: &ExportList, host: &str) -> Loss {
     let all = list.exports.iter().map(|stored| &stored.export).chain(&list.not_in_the_store);
     let exports: Vec<_> = all.filter(|export| export.host.eq_ignore_ascii_case(host)).collect();

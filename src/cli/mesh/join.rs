@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::service_view::ServiceView;
-use mgmt_base::control::admin::{JoinAttempt, JoinLoss, Joined, TokenList};
+use mgmt_base::control::admin::{JoinAttempt, Joined};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlClient, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
@@ -147,25 +147,10 @@ fn join_through_agent(
     let limit_ms = u64::try_from(args.patience.as_millis()).unwrap_or(u64::MAX);
     let agent = || connect(own, &own.hostname);
     let attempt = MeshControlRequest::TryJoin { seeds: seeds.clone(), token: token.clone(), limit_ms };
-    let loss = match agent()?.open_mesh_stream(attempt)?.next()? {
+    match agent()?.open_mesh_stream(attempt)?.next()? {
         Some(JoinAttempt::Joined(joined)) => return Ok(joined),
-        Some(JoinAttempt::WouldLose(loss)) => Some(loss),
-        // An agent of an earlier release ends the connection.
-        None => {
-            tracing::warn!(
-                "the agent runs an older mgmt version: a master will not hand over its vote, and an existing member \
-                 will ignore the token's labels"
-            );
-            let node = agent()?.local_status()?.mesh.and_then(|mesh| mesh.node);
-            let stays = node.is_some() && instruction.is_of_mesh_in(&own.path()) && {
-                let list: TokenList = agent()?.request_mesh(MeshControlRequest::TokenList)?;
-                list.tokens.iter().any(|token| token.id == instruction.token.id && !token.replace)
-            };
-            node.filter(|_| !stays).map(|node| JoinLoss { cluster: node.cluster, share: None })
-        }
-    };
-    if let Some(loss) = loss {
-        confirm_loss(&own.hostname, &loss, instruction.token.cluster, args.yes)?;
+        Some(JoinAttempt::WouldLose(loss)) => confirm_loss(&own.hostname, &loss, instruction.token.cluster, args.yes)?,
+        None => return Err(Failure::new(Exit::Unavailable, "the agent did not answer: run the command again")),
     }
     agent()?.request_mesh(MeshControlRequest::Join { seeds, token, limit_ms })
 }

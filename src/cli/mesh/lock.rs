@@ -45,33 +45,19 @@ pub fn run(args: &LockArgs) -> Result<ExitCode, Failure> {
     if parent != *Pid::as_raw(process::getppid()).to_string() {
         return Err(Failure::new(Exit::TryAgain, "mgmt lock was killed"));
     }
-    let (streams, granted) = acquire_all_spellings(args)?;
-    runtime.block_on(run_locked(args, streams, &granted))
+    let (stream, granted) = acquire(args, holder_count(args)?)?;
+    runtime.block_on(run_locked(args, stream, &granted))
 }
 
-/// The lock is held until one of the streams ends.
-fn acquire_all_spellings(args: &LockArgs) -> Result<(Vec<ControlStream>, LockLine), Failure> {
-    let (lock, start) = (LockName::parse(&args.name), Instant::now());
-    let count = lock.count.unwrap_or(args.count);
+/// The count in the name of the lock, or that of `--count`.
+fn holder_count(args: &LockArgs) -> Result<u32, Failure> {
+    let count = LockName::parse(&args.name).count.unwrap_or(args.count);
     if args.count != 1 && args.count != count {
         let message =
             format!("the count in '{}' conflicts with --count {}: specify only one", Escaped(&args.name), args.count);
         return Err(Failure::new(Exit::Usage, message));
     }
-    let (mut stream, granted) = acquire(args, (&args.name, count), start)?;
-    if granted.has_all_spellings || lock.name == args.name {
-        return Ok((vec![stream], granted));
-    }
-    // An agent of 0.1.0 is asked for both, in the order of all other holders.
-    stream.finisher()();
-    stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT)).map_err(process_failure)?;
-    while stream.next::<LockLine>()?.is_some() {}
-    let (first, granted) = acquire(args, (lock.name, count), start)?;
-    if granted.has_all_spellings {
-        return Ok((vec![first], granted));
-    }
-    let (second, granted) = acquire(args, (&args.name, count), start)?;
-    Ok((vec![second, first], granted))
+    Ok(count)
 }
 
 fn process_failure(error: std::io::Error) -> Failure {
@@ -120,7 +106,8 @@ async fn start_keeper() -> std::io::Result<ExitCode> {
 }
 
 /// Asks for the lock until the time to wait is over, also across a lost majority and a restart of the agent.
-fn acquire(args: &LockArgs, (name, count): (&str, u32), start: Instant) -> Result<(ControlStream, LockLine), Failure> {
+fn acquire(args: &LockArgs, count: u32) -> Result<(ControlStream, LockLine), Failure> {
+    let (name, start) = (&args.name, Instant::now());
     let (ttl_s, mut has_met_agent) = (whole_seconds(args.ttl)?, false);
     let time_left = || args.wait.unwrap_or_default().saturating_sub(start.elapsed());
     loop {
@@ -149,15 +136,15 @@ fn acquire(args: &LockArgs, (name, count): (&str, u32), start: Instant) -> Resul
     }
 }
 
-async fn run_locked(args: &LockArgs, streams: Vec<ControlStream>, granted: &LockLine) -> Result<ExitCode, Failure> {
+async fn run_locked(args: &LockArgs, stream: ControlStream, granted: &LockLine) -> Result<ExitCode, Failure> {
     let (program, arguments) = args.command.split_first().expect("clap requires a command");
     let mut command = Command::new(program);
     command.args(arguments).env("MGMT_FENCE", granted.fence.to_string()).env_remove(PARENT_VARIABLE);
-    let finishers: Vec<_> = streams.iter().map(ControlStream::finisher).collect();
-    let mut news = read_news(streams);
+    let finish = stream.finisher();
+    let mut news = read_news(stream);
     let exit = keeper::run(&mut command, deadlines(granted), &mut news, Terminator::Person).await;
     // The agent ends the connection after the release, so the lock is free for the next command when this one exits.
-    finishers.into_iter().for_each(|finish| finish());
+    finish();
     let is_released = tokio::time::timeout(RELEASE_TIMEOUT, async { while news.recv().await.is_some() {} }).await;
     let exit = exit.map_err(|e| Failure::new(Exit::Failed, format!("cannot run '{}': {e}", program.display())))?;
     if let Some(why) = exit.lost {
@@ -173,28 +160,21 @@ fn deadlines(line: &LockLine) -> Option<LeaseDeadlines> {
     line.deadlines_ms.map(|(stop_ms, kill_ms)| LeaseDeadlines { stop_ms, kill_ms })
 }
 
-/// Passes on what the agent sends, until the connections end. The deadlines are those of the first.
-fn read_news(streams: Vec<ControlStream>) -> mpsc::UnboundedReceiver<LeaseNews> {
+/// Passes on what the agent sends, until the connection ends.
+fn read_news(mut stream: ControlStream) -> mpsc::UnboundedReceiver<LeaseNews> {
     let (sender, receiver) = mpsc::unbounded_channel();
-    for (number, mut stream) in streams.into_iter().enumerate() {
-        let sender = sender.clone();
-        std::thread::spawn(move || {
-            let why = loop {
-                match stream.next::<LockLine>() {
-                    Ok(Some(line)) => {
-                        let moved = deadlines(&line).filter(|_| number == 0).map(LeaseNews::Deadlines);
-                        line.lost
-                            .map(LeaseNews::Lost)
-                            .into_iter()
-                            .chain(moved)
-                            .try_for_each(|news| sender.send(news))?;
-                    }
-                    Ok(None) => break "the agent has stopped".to_owned(),
-                    Err(failure) => break failure.to_string(),
+    std::thread::spawn(move || {
+        let why = loop {
+            match stream.next::<LockLine>() {
+                Ok(Some(line)) => {
+                    let moved = deadlines(&line).map(LeaseNews::Deadlines);
+                    line.lost.map(LeaseNews::Lost).into_iter().chain(moved).try_for_each(|news| sender.send(news))?;
                 }
-            };
-            sender.send(LeaseNews::Lost(format!("the lock may be lost: {why}")))
-        });
-    }
+                Ok(None) => break "the agent has stopped".to_owned(),
+                Err(failure) => break failure.to_string(),
+            }
+        };
+        sender.send(LeaseNews::Lost(format!("the lock may be lost: {why}")))
+    });
     receiver
 }

@@ -132,7 +132,7 @@ impl OperatedHost {
                 ResourceSelector::Path(path) => paths.push(path.clone()),
             }
         }
-        // An agent of an earlier release does not know the request. The whole index explains why a target selects nothing.
+        // The whole index explains why a target selects nothing.
         match self.ask::<HostIndex>(HostControlRequest::Select { names, paths }) {
             Ok(Some(part)) if targets.iter().all(|target| !target.select(&part).is_empty()) => {
                 Ok(part.merged(HostIndex::load(&self.directory.join("apply"))))

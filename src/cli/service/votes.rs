@@ -50,13 +50,6 @@ fn hand_over_as(host: &str, agent: &HostDirArgs, args: &SetupArgs) -> Result<(),
     if args.dry_run {
         return Ok(());
     }
-    match connect_to_agent(agent)?.request_mesh(MeshControlRequest::HandOverVote) {
-        // An older agent does not know the request.
-        Err(failure) if failure.exit == Exit::Unavailable && list.may_fail != Some(0) => Ok(()),
-        result => result.map_err(|failure| {
-            let remedy =
-                "To remove the agent even though the mesh will stop accepting writes, run `systemctl stop mgmt` first";
-            failure.with_hint(remedy)
-        }),
-    }
+    let remedy = "To remove the agent even though the mesh will stop accepting writes, run `systemctl stop mgmt` first";
+    connect_to_agent(agent)?.request_mesh(MeshControlRequest::HandOverVote).map_err(|failure| failure.with_hint(remedy))
 }

@@ -7,11 +7,11 @@ use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_host::shell::quoted;
 use mgmt_store::client::DeletedRange;
 use mgmt_store::command::range_txn::{PutLease, RangeOp, RangePut, RangeRead, RangeTxn};
-use mgmt_store::model::limits::{LEVEL_SCALE, LevelLimits, USER_PREFIXES_MAX};
+use mgmt_store::model::limits::{LevelLimits, USER_PREFIXES_MAX};
 use mgmt_store::model::outcome::{Denied, Large, Quota};
 use mgmt_store::model::range::{KeyRange, OpAnswer, TxnAnswer};
 use mgmt_store::state::range_reads::read_ranges;
-use mgmt_store::{CommandBody, CommandEffect, CommandError, Keyspace, Proposer, Revision, StoreCallError};
+use mgmt_store::{CommandBody, CommandEffect, CommandError, Proposer, Revision, StoreCallError};
 
 use crate::access::{Access, Caller, enclosing_prefix};
 use crate::messages::{
@@ -20,7 +20,7 @@ use crate::messages::{
 };
 use crate::service::responses::txn_response;
 use crate::service::shown::{name_of, unsigned};
-use crate::service::{CALL_TIMEOUT, NEEDS_UPGRADE, Service, requests};
+use crate::service::{CALL_TIMEOUT, Service, requests};
 use crate::status::{Code, Status};
 
 impl<P: Proposer> Service<P> {
@@ -90,10 +90,6 @@ impl<P: Proposer> Service<P> {
 
     async fn run_in_log(&self, caller: &Caller, txn: &RangeTxn) -> Result<(Revision, TxnAnswer), Status> {
         txn.check_size(LevelLimits::LATEST)?;
-        let (level, body) = (self.view(|view| view.keyspace.feature_level())?, CommandBody::RangeTxn(txn.clone()));
-        if level < LEVEL_SCALE && (body.level() > level || txn.check_size(LevelLimits::at(level)).is_err()) {
-            return Err(Status::TOO_LARGE.because(NEEDS_UPGRADE));
-        }
         let mut leases = BTreeSet::new();
         for op in txn.all_ops() {
             match op {
@@ -107,7 +103,7 @@ impl<P: Proposer> Service<P> {
                 _ => {}
             }
         }
-        let result = match self.write(caller, body).await {
+        let result = match self.write(caller, CommandBody::RangeTxn(txn.clone())).await {
             Err(StoreCallError::Refused(refusal)) => Box::pin(self.write_otherwise(caller, txn, refusal)).await,
             result => result,
         };
@@ -143,8 +139,7 @@ impl<P: Proposer> Service<P> {
             }
             (CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes), ..) => {
                 let prefixes = Vec::from_iter(caller.own_prefixes(txn.written_keys()));
-                let level = self.client.local_state().read(Keyspace::feature_level);
-                if level < LEVEL_SCALE || !(1..=USER_PREFIXES_MAX).contains(&prefixes.len()) {
+                if !(1..=USER_PREFIXES_MAX).contains(&prefixes.len()) {
                     return Err(refusal.into());
                 }
                 self.write(caller, CommandBody::SmallUserTxn { prefixes, txn: txn.clone() }).await

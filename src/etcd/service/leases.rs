@@ -13,7 +13,7 @@ use crate::messages::{
     LeaseTimeToLiveResponse,
 };
 use crate::service::shown::{name_bytes, name_of, signed};
-use crate::service::{CALL_TIMEOUT, NEEDS_UPGRADE, Service};
+use crate::service::{CALL_TIMEOUT, Service};
 use crate::status::{Code, Status};
 
 /// The longest lease that etcd grants. The store shortens it to 136 years.
@@ -44,7 +44,7 @@ impl<P: Proposer> Service<P> {
         let (limits, left) =
             self.view(|view| (view.keyspace.limits(), view.keyspace.leases_left(&self.member.host)))?;
         if ttl_s > limits.lease_ttl_s {
-            return Err(Status::TTL_TOO_LARGE.because(NEEDS_UPGRADE));
+            return Err(Status::TTL_TOO_LARGE);
         }
         let mut scarce = None;
         if left <= RESERVED_LEASES as usize + SCARCE_LEASES {

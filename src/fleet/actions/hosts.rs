@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mgmt_agent::action::{HostAction, Permission};
-use mgmt_agent::deploy::messages::{
-    FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, OperatorRequest, TOO_OLD_TO_ACT,
-};
+use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, OperatorRequest};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::{json_size, to_json};
 use mgmt_base::plural::some_of;
@@ -180,10 +178,7 @@ impl Route {
 }
 
 fn ask_socket(link: &AgentLink, action: &HostAction) -> Result<FleetAnswer, Failure> {
-    match link.call(&OperatorRequest::Act(action.clone())) {
-        Err(Failure { exit: Exit::Outdated, .. }) => Err(Failure::new(Exit::Outdated, TOO_OLD_TO_ACT)),
-        answer => answer.map(FleetAnswer::Answer),
-    }
+    link.call(&OperatorRequest::Act(action.clone())).map(FleetAnswer::Answer)
 }
 
 /// The answer, or the setback that it is.

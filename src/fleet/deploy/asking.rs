@@ -21,16 +21,6 @@ pub fn no_host_matches(hosts: &HostSelector) -> Failure {
     Failure::new(Exit::Failed, format!("no host matches '{hosts}': `mgmt members` lists the hosts"))
 }
 
-fn explain_old_agent(failure: Failure, question: &FleetQuestion) -> Failure {
-    match (failure.exit, question.why_unsupported()) {
-        (Exit::Outdated, Some(why)) => Failure::new(
-            Exit::Outdated,
-            format!("the agent cannot forward the request: {why}. To connect through another host, use --via"),
-        ),
-        _ => failure,
-    }
-}
-
 /// Asks `hosts`, or else all that the question may mean. `on_answers` gets the final answers of each round, and at
 /// the end the hosts that were silent for `wait` or are still at work.
 pub fn ask_hosts(
@@ -45,9 +35,8 @@ pub fn ask_hosts(
     let mut heard = BTreeMap::new();
     while hosts.as_ref().is_none_or(|hosts| !hosts.is_empty()) {
         let (round_start, wait_ms) = (Instant::now(), u64::try_from(round.as_millis()).unwrap_or(u64::MAX));
-        let answers: BTreeMap<String, FleetAnswer> = link
-            .call(&OperatorRequest::Ask { question: question.clone(), hosts, wait_ms })
-            .map_err(|failure| explain_old_agent(failure, question))?;
+        let answers: BTreeMap<String, FleetAnswer> =
+            link.call(&OperatorRequest::Ask { question: question.clone(), hosts, wait_ms })?;
         let working = answers.iter().filter(|(_, answer)| **answer == FleetAnswer::Pending);
         heard.extend(working.map(|(host, _)| (host.clone(), Instant::now())));
         let is_open = |(host, answer): &(String, FleetAnswer)| match answer {

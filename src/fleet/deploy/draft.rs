@@ -12,7 +12,6 @@ use mgmt_site::host_choice::{HostLabels, HostSelector};
 use crate::options::VerificationArgs;
 
 use super::checkout::CheckoutGap;
-use super::older_members::{ROLLBACK_PLANS_SINCE, find_older_members};
 use super::session::SiteSession;
 
 /// A number above this is not from an honest count, and the next version does not follow it.
@@ -32,25 +31,8 @@ pub(super) struct VersionDraft {
     /// Whether a graph file is sent without its folder.
     pub(super) is_alone: bool,
     pub(super) checkout_gap: Option<CheckoutGap>,
-    /// Set if the version redeploys an earlier one.
-    pub(super) rollback: Option<RollbackPlanning>,
-}
-
-/// How the hosts plan a rollback.
-#[derive(Clone, Copy)]
-pub(super) enum RollbackPlanning {
-    AsRollback {
-        target: u64,
-    },
-    /// An older member would reject the other request. The plan may then list more than the rollback does.
-    AsNewVersion,
-}
-
-impl RollbackPlanning {
-    pub(super) fn choose(session: &SiteSession, target: u64) -> Result<Self, Failure> {
-        let older_members = find_older_members(session, ROLLBACK_PLANS_SINCE)?;
-        Ok(if older_members.is_empty() { Self::AsRollback { target } } else { Self::AsNewVersion })
-    }
+    /// The earlier version that this one redeploys.
+    pub(super) rollback_target: Option<u64>,
 }
 
 impl VersionDraft {
@@ -107,11 +89,13 @@ impl VersionDraft {
     }
 
     pub(super) fn plan_action(&self, guards: bool, shared: SharedChanges) -> OperatorAction {
-        let rollback_target = match self.rollback {
-            Some(RollbackPlanning::AsRollback { target }) => Some(target),
-            Some(RollbackPlanning::AsNewVersion) | None => None,
-        };
-        OperatorAction::Plan { files: Some(self.files), guards, shared, restart: self.restart.clone(), rollback_target }
+        OperatorAction::Plan {
+            files: Some(self.files),
+            guards,
+            shared,
+            restart: self.restart.clone(),
+            rollback_target: self.rollback_target,
+        }
     }
 
     /// Whether a host with these labels may be the canary.
@@ -121,11 +105,5 @@ impl VersionDraft {
             Some(StopAfter::Canary) | None => true,
         };
         goes_first && self.canary.matches(host, labels)
-    }
-
-    /// What the version uses that 0.3.0 does not understand, and how to do without it.
-    pub(super) fn new_feature(&self) -> Option<(&'static str, &'static str)> {
-        let restart = self.restart.as_ref().map(|_| ("a rolling restart", ""));
-        restart.or_else(|| self.stop_after.as_ref().map(|_| ("`stop_after`", ", or deploy with --no-stop")))
     }
 }

@@ -15,6 +15,7 @@ use crate::patterns;
 use crate::plan_text::Extent;
 
 use super::findings::is_off;
+use super::members::check_members;
 use super::plan::FleetPlan;
 use super::session::SiteSession;
 
@@ -56,6 +57,7 @@ pub fn change(session: &mut SiteSession, args: &Relabelling, console: &dyn Conso
     if changes.is_empty() {
         return Ok(Exit::Done);
     }
+    check_members(session)?;
     let plan = show_plan(session, &args.hosts, changes, console)?;
     if args.plan {
         return Ok(Exit::Done);
@@ -109,7 +111,7 @@ fn show_plan(
     let (mut plan, mut afterwards) = (FleetPlan::ask(session, command)?, session.known_hosts());
     let changed = afterwards.hosts.iter_mut().filter(|(name, labels)| hosts.matches(name, labels));
     changed.for_each(|(_, labels)| change_labels(labels, changes));
-    patterns::check_site(&afterwards, plan.hosts.values_mut().map(|plan| plan.patterns.take()))?;
+    patterns::check_site(&afterwards, plan.hosts.values_mut().filter_map(|plan| plan.patterns.take()))?;
     plan.show(Extent::Usual, console)?;
     let invalid = some_of(plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host));
     if !invalid.is_empty() {

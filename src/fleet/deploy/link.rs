@@ -19,10 +19,13 @@ impl AgentLink {
     }
 
     pub fn call<T: DeserializeOwned>(&self, request: &OperatorRequest) -> Result<T, Failure> {
-        let answer = self.request(&ControlRequest::Fleet { question: to_json(request) })?;
-        serde_json::from_value(answer).map_err(|_| {
-            Failure::new(Exit::Outdated, "cannot parse the agent's response: check that the mgmt versions match")
-        })
+        let unreadable =
+            |_| Failure::new(Exit::Outdated, "cannot parse the agent's response: check that the mgmt versions match");
+        let answer = self.request(&ControlRequest::Fleet { question: to_json(request) });
+        match answer.and_then(|answer| serde_json::from_value(answer).map_err(unreadable)) {
+            Err(failure) if failure.exit == Exit::Outdated => self.0.connect()?.check_release().and(Err(failure)),
+            result => result,
+        }
     }
 
     pub fn request(&self, request: &ControlRequest) -> Result<Value, Failure> {

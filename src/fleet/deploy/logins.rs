@@ -4,7 +4,7 @@ pub(super) mod choice;
 mod tester;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::parallel::in_parallel;
 use super::session::SiteSession;
 
 use choice::{GROUPS_MAX, KnownLogins};
-use tester::{LoginOutcome, LoginTester, TesterFlags};
+use tester::{LoginOutcome, LoginTester};
 
 /// How long a command that ends waits until the hosts know that.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
@@ -33,9 +33,7 @@ const LEAVE_WAIT: Duration = Duration::from_secs(1);
 struct RunningTest {
     host: String,
     check: LoginCheck,
-    flags: Arc<TesterFlags>,
-    /// Whether the trial waits for the login.
-    is_awaited: bool,
+    leaves: Arc<AtomicBool>,
     ending: mpsc::Receiver<LoginOutcome>,
     outcome: Option<LoginOutcome>,
 }
@@ -54,11 +52,11 @@ impl LoginTests {
         let begin = |host: &String, check: LoginCheck, pause| {
             let (tester, (sender, ending)) =
                 (LoginTester::begin(host, check.clone(), manifest, pause)?, mpsc::channel());
-            let (flags, is_awaited) = (tester.flags(), tester.is_awaited());
+            let leaves = tester.leave_flag();
             // It is not joined: the command must be able to end while ssh waits.
             let thread = std::thread::Builder::new().spawn(move || sender.send(tester.run()));
             thread.map_err(|error| Failure::new(Exit::Unavailable, error))?;
-            Ok(RunningTest { host: host.clone(), check, flags, is_awaited, ending, outcome: None })
+            Ok(RunningTest { host: host.clone(), check, leaves, ending, outcome: None })
         };
         let tests = in_parallel(candidates, |(group, hosts)| {
             let mut pause = Some(RATE_LIMIT_WINDOW);
@@ -126,8 +124,8 @@ impl LoginTests {
         });
     }
 
-    /// Enters the results into a new snapshot, since older programs drop them. Takes the version back if a host cannot be
-    /// told of a loss. Returns the hosts that have the version, and whose result is missing.
+    /// Enters the results into a new snapshot. Takes the version back if a host cannot be told of a loss.
+    /// Returns the hosts that have the version, and whose result is missing.
     pub(super) fn review(&mut self, session: &mut SiteSession) -> BTreeSet<String> {
         let (mut open, mut must_abort, number) = (BTreeSet::new(), false, session.snapshot.rollout.number);
         for test in self.0.values_mut() {
@@ -135,14 +133,12 @@ impl LoginTests {
             test.outcome = test.outcome.take().or_else(|| test.ending.try_recv().ok());
             let offer = session.snapshot.hosts.get_mut(&test.host).and_then(|host| host.report.offer.as_mut());
             let Some(offer) = offer.filter(|offer| offer.number == number) else { continue };
-            let has_settled = matches!(offer.stage, HostStage::Verifying | HostStage::Verified);
-            let has_version = has_settled || offer.stage == HostStage::Applying;
-            test.flags.has_settled.fetch_or(has_settled, Ordering::Relaxed);
+            let has_version = matches!(offer.stage, HostStage::Applying | HostStage::Verifying | HostStage::Verified);
             match &test.outcome {
                 None => open.extend(has_version.then(|| test.host.clone())),
                 Some(LoginOutcome::Ended(state)) => offer.notes.login = state.or(offer.notes.login),
                 // A session that was lost before the trial says nothing about the version.
-                Some(LoginOutcome::Untold(_)) if !has_version || (test.is_awaited && offer.notes.login.is_none()) => {
+                Some(LoginOutcome::Untold(_)) if !has_version || offer.notes.login.is_none() => {
                     test.outcome = Some(LoginOutcome::Ended(None));
                 }
                 Some(LoginOutcome::Untold(why)) => {
@@ -169,7 +165,7 @@ impl LoginTests {
 
 impl Drop for LoginTests {
     fn drop(&mut self) {
-        self.0.values().for_each(|test| test.flags.leaves.store(true, Ordering::Relaxed));
+        self.0.values().for_each(|test| test.leaves.store(true, Ordering::Relaxed));
         let deadline = Instant::now() + LEAVE_WAIT;
         for test in self.0.values() {
             // A host that is not told notices the end of the session.

@@ -1,6 +1,5 @@
 //! The end of the plan of a deploy: where the login is tested, how long it all takes, and which commit it may undo.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mgmt_agent::deploy::host::choice::time_to_wait;
@@ -9,7 +8,7 @@ use mgmt_agent::deploy::leader::rollout::RolloutHost;
 use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_agent::deploy::records::{HostReport, HostStage, LoginTerms, OfferReport};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_base::plural::{counted, some_of};
+use mgmt_base::plural::counted;
 use mgmt_base::time::rough_duration;
 use serde::Serialize;
 
@@ -36,22 +35,13 @@ pub(super) struct ExpectedTime {
     soaks: u32,
     later_soak_ms: Option<u64>,
     later_soaks: u32,
-    /// The members because of which later hosts get no shorter soak.
-    #[serde(skip)]
-    older_members: BTreeSet<String>,
     /// Where the deploy would stop or wait for an operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     expected_stop: Option<String>,
 }
 
 impl ExpectedTime {
-    pub(super) fn new(
-        snapshot: &SiteSnapshot,
-        plan: &FleetPlan,
-        login: &LoginPlan,
-        manifest: &DeployManifest,
-        older_members: BTreeSet<String>,
-    ) -> Self {
+    pub(super) fn new(snapshot: &SiteSnapshot, plan: &FleetPlan, login: &LoginPlan, manifest: &DeployManifest) -> Self {
         let hosts = plan.hosts.iter().map(|(name, own)| {
             let is_late = own.waits.is_some() && manifest.canary.as_ref() != Some(name);
             let stage = if is_late { HostStage::Waiting } else { HostStage::Planned };
@@ -90,8 +80,7 @@ impl ExpectedTime {
             permit: None,
         }));
         let delay = |name: &str| {
-            // A host that reports no version of mgmt is too old to recognize unchanged files.
-            let report = snapshot.hosts.get(name).map(|host| &host.report).filter(|report| report.program.is_some());
+            let report = snapshot.hosts.get(name).map(|host| &host.report);
             let runs = snapshot.manifests.iter().find(|it| report.is_some_and(|report| report.runs_version(it)));
             time_to_wait(manifest, name, runs.map(|runs| runs.files), Duration::ZERO, manifest.time_ms)
         };
@@ -111,7 +100,6 @@ impl ExpectedTime {
             soaks,
             later_soak_ms: manifest.policy.later_soak_ms,
             later_soaks,
-            older_members,
             expected_stop,
         }
     }
@@ -126,17 +114,13 @@ impl ExpectedTime {
             rough_duration(self.soak_ms),
             later.unwrap_or_default()
         );
-        let older = (self.soaks > 1 && !self.older_members.is_empty()).then(|| {
-            let members = some_of(&self.older_members);
-            format!("every host gets the full soak, because mgmt is older than 0.3.0 or not responding on {members}")
-        });
-        (self.soaks > 0).then_some(time).into_iter().chain(older).chain(self.expected_stop.clone()).collect()
+        (self.soaks > 0).then_some(time).into_iter().chain(self.expected_stop.clone()).collect()
     }
 }
 
 impl DeployOutlook<'_> {
     pub(super) fn lines(&self) -> Vec<String> {
         let checkout = Vec::from_iter(self.checkout.map(CheckoutGap::plan_line));
-        [self.login.lines(self.plan), self.time.lines(), checkout].concat()
+        [self.login.lines(), self.time.lines(), checkout].concat()
     }
 }

@@ -11,7 +11,7 @@ use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlanAdd
 use mgmt_agent::deploy::signed::command::{OperatorCommand, SHARED_BYTES_MAX, SharedChanges};
 use mgmt_agent::deploy::signed::manifest::{BLOCKING_CHECK_REMEDY, CheckTime, DeployPolicy};
 use mgmt_agent::deploy::signed::text::Signed;
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::failure::Failure;
 use mgmt_base::json::json_size;
 use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::HostSelector;
@@ -117,21 +117,14 @@ impl FleetPlan {
         Ok(plan)
     }
 
-    /// An older host does not report what is new, so everything counts as new.
     fn extract_additions(&mut self) {
         for (host, plan) in &mut self.hosts {
-            let additions = plan.additions.take().unwrap_or_else(|| PlanAdditions {
-                released: plan.released.clone(),
-                released_count: plan.released_count,
-                collects: plan.collects.clone(),
-                shared: SharedChanges::new(),
-            });
-            self.additions.insert(host.clone(), additions);
+            self.additions.insert(host.clone(), plan.additions.take().unwrap_or_default());
         }
     }
 
     /// Plans the collectors again, with the values that the other hosts' plans announce. Call it after choosing the
-    /// canary: these changes follow from those of other hosts. A host that is too old keeps its first plan.
+    /// canary: these changes follow from those of other hosts.
     pub(super) fn add_collected_changes(
         &mut self,
         session: &mut SiteSession,
@@ -147,7 +140,7 @@ impl FleetPlan {
         let collectors = collectors.map(|(host, _)| host.clone()).collect();
         let action = draft.plan_action(guards, shared);
         let question = FleetQuestion::Command(session.sign_command(HostSelector::default(), action)?);
-        let result = ask_hosts(&session.link, &question, Some(collectors), SILENCE_WAIT, |answers| {
+        ask_hosts(&session.link, &question, Some(collectors), SILENCE_WAIT, |answers| {
             for (host, answer) in answers {
                 let FleetAnswer::Answer(value) = answer else { continue };
                 let (Ok(later), Some(plan)) = (HostPlan::deserialize(value), self.hosts.get_mut(&host)) else {
@@ -157,8 +150,7 @@ impl FleetPlan {
                 *plan = HostPlan { lines, changes, group, entries, more_entries, unverified, ..std::mem::take(plan) };
             }
             Ok(())
-        });
-        result.or_else(|failure| if failure.exit == Exit::Outdated { Ok(()) } else { Err(failure) })
+        })
     }
 
     /// Marks a host as waiting if the new version also requires its failing check before the change.
@@ -213,20 +205,14 @@ impl FleetPlan {
         let is_wanted =
             |name: &str| draft.allows_canary(name, &known(name).map(|host| host.labels.clone()).unwrap_or_default());
         let candidates = self.hosts.iter().filter(|(name, _)| is_wanted(name));
-        let lacking: BTreeSet<_> =
-            self.hosts.values().filter(|it| it.lacks_secret.is_some()).map(|it| &it.group).collect();
-        let has_untried = self.hosts.values().any(|plan| !plan.unverified.names.is_empty());
         let first = candidates.min_by_key(|(name, plan)| {
-            // An older host cannot tell, so it is taken to be like the others.
-            let [may_lack, may_skip] = [lacking.contains(&plan.group), has_untried].map(|it| it && !plan.has_forecast);
             (
-                plan.waits.is_some() || plan.lacks_secret.is_some() || may_lack,
+                plan.waits.is_some() || plan.lacks_secret.is_some(),
                 plan.changes == 0,
                 !known(name).is_some_and(|host| host.service.is_out_of_service()),
-                may_lack || may_skip,
                 !plan.unverified.names.is_empty(),
                 !plan.is_quiet,
-                (!has_login(name), has_login(name) && !plan.awaits_login),
+                !has_login(name),
                 std::cmp::Reverse(sizes[&plan.group]),
                 known(name).is_some_and(|host| host.is_master),
             )
@@ -319,13 +305,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_remnants_are_listed_only_for_older_hosts() {
-        let old = HostPlan { released: ["svc[a]".to_owned()].into(), released_count: 1, ..HostPlan::default() };
-        let new = HostPlan { additions: Some(PlanAdditions::default()), ..old.clone() };
-        let hosts = [("old".to_owned(), old), ("new".to_owned(), new)].into();
+    fn only_new_remnants_are_listed() {
+        let earlier = HostPlan { released: ["svc[a]".to_owned()].into(), released_count: 1, ..HostPlan::default() };
+        let additions = PlanAdditions { released: earlier.released.clone(), released_count: 1, ..Default::default() };
+        let new = HostPlan { additions: Some(additions), ..earlier.clone() };
+        let hosts = [("earlier".to_owned(), earlier), ("new".to_owned(), new)].into();
         let mut plan = FleetPlan { hosts, ..FleetPlan::default() };
         plan.extract_additions();
-        assert_eq!(plan.released_lines()[0], "no longer managed, and left on old: svc[a]");
-        assert_eq!(plan.hosts["old"], plan.hosts["new"], "the JSON is the same");
+        assert_eq!(plan.released_lines()[0], "no longer managed, and left on new: svc[a]");
+        assert_eq!(plan.hosts["earlier"], plan.hosts["new"], "the JSON is the same");
     }
 }

@@ -31,6 +31,7 @@ use super::findings::{
 };
 use super::logins::LoginTests;
 use super::logins::choice::KnownLogins;
+use super::members::check_members;
 use super::session::SiteSession;
 
 use host_lines::ShownProgress;
@@ -299,6 +300,9 @@ pub fn abort(operator: &OperatorArgs, yes: bool, console: &dyn Console) -> Resul
 
 pub fn decide(mut session: SiteSession, decision: DeployDecision, console: &dyn Console) -> Result<Exit, Failure> {
     let (number, resumes) = (session.snapshot.rollout.number, decision == DeployDecision::Continue);
+    if resumes {
+        check_members(&session)?;
+    }
     let tests =
         if resumes { LoginTests::resume(&session, &KnownLogins::find(&session)?)? } else { LoginTests::default() };
     session.decide(decision)?;

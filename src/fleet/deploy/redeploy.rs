@@ -11,7 +11,7 @@ use mgmt_site::host_choice::HostSelector;
 use crate::console::Console;
 use crate::options::{OperatorArgs, VerificationArgs};
 
-use super::draft::{RollbackPlanning, VersionDraft};
+use super::draft::VersionDraft;
 use super::release::release;
 use super::session::SiteSession;
 
@@ -35,7 +35,7 @@ fn draft_of(session: &SiteSession, old: &DeployManifest) -> Result<VersionDraft,
         restart: None,
         is_alone: false,
         checkout_gap: None,
-        rollback: None,
+        rollback_target: None,
     })
 }
 
@@ -50,8 +50,7 @@ pub fn rollback(
     let draft = draft_of(&session, &old)?.with_options(args)?;
     console.line(&format!("Redeploying the files of version {number} under a new version number."))?;
     let message = rollback_message(&draft.message, number, &author);
-    let rollback = Some(RollbackPlanning::choose(&session, number)?);
-    release(session, &VersionDraft { message, rollback, ..draft }, None, args, console)
+    release(session, &VersionDraft { message, rollback_target: Some(number), ..draft }, None, args, console)
 }
 
 pub fn restart(

@@ -1,6 +1,6 @@
 //! `mgmt deploy PATH`: plans a version on all hosts, signs it, and gives it to the mesh.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -12,14 +12,13 @@ use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
 use mgmt_agent::deploy::records::{LoginTerms, RolloutState};
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand, SharedChanges};
 use mgmt_agent::deploy::signed::keys::KeyRight;
-use mgmt_agent::deploy::signed::manifest::{
-    DeployManifest, DeployPolicy, LATER_SOAK_MS, LimitedCheck, StopAfter, parse_program_version,
-};
+use mgmt_agent::deploy::signed::manifest::{DeployManifest, DeployPolicy, LATER_SOAK_MS, LimitedCheck, StopAfter};
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::plural::{counted, some_of};
+use mgmt_base::release::parse_program_version;
 use mgmt_base::time::unix_ms;
 use mgmt_site::deploy_settings::{DeploySettings, SiteCheck};
 use mgmt_site::document::{self, YamlValue};
@@ -36,7 +35,7 @@ use super::draft::VersionDraft;
 use super::history::changed_files;
 use super::logins::LoginTests;
 use super::logins::choice::{KnownLogins, LoginPlan};
-use super::older_members::{LATER_SOAK_SINCE, find_older_members, require_new_members};
+use super::members::check_members;
 use super::outlook::{DeployOutlook, ExpectedTime};
 use super::plan::FleetPlan;
 use super::progress::{follow_with_logins, verified_hosts};
@@ -102,7 +101,7 @@ pub fn deploy(
         policy,
         is_alone: source.root.is_none() && !source.path.is_dir(),
         checkout_gap: None,
-        rollback: None,
+        rollback_target: None,
     };
     let draft = draft.with_options(args)?;
     if !folder.untracked.is_empty() {
@@ -175,9 +174,7 @@ pub(super) fn release(
         let state = if is_waiting { "is waiting for `mgmt deploy continue`" } else { "is still being deployed" };
         return Err(other_deploy(session, state));
     }
-    if let Some((feature, alternative)) = draft.new_feature() {
-        require_new_members(&session, feature, alternative)?;
-    }
+    check_members(&session)?;
     let command =
         session.sign_command(HostSelector::default(), draft.plan_action(args.guards, SharedChanges::new()))?;
     folder.into_iter().try_for_each(|folder| upload(&mut session, &command, folder))?;
@@ -185,20 +182,15 @@ pub(super) fn release(
     let mut plan = FleetPlan::ask(&mut session, command.clone())?;
     check_patterns(&session, draft, &mut plan)?;
     plan.add_check_waits(&session, &draft.policy);
-    if draft.rollback.is_some() {
+    if draft.rollback_target.is_some() {
         plan.warn_of_restored_access();
     }
     let logins = KnownLogins::find(&session)?;
     let canary =
         plan.canary_host(&session, draft, |host| !args.accept_lockout && !args.no_wait && logins.check(host).is_some());
-    let mut manifest = draft.manifest(&session, previous, canary, plan.held());
-    let older_members = match manifest.policy.later_soak_ms {
-        Some(_) => find_older_members(&session, LATER_SOAK_SINCE)?,
-        None => BTreeSet::new(),
-    };
-    manifest.policy.later_soak_ms.take_if(|_| !older_members.is_empty());
+    let manifest = draft.manifest(&session, previous, canary, plan.held());
     let login_plan = LoginPlan::choose(&session, &plan, &manifest, &logins, args);
-    let time = ExpectedTime::new(&session.snapshot, &plan, &login_plan, &manifest, older_members);
+    let time = ExpectedTime::new(&session.snapshot, &plan, &login_plan, &manifest);
     plan.add_collected_changes(&mut session, draft, args.guards)?;
     let outlook = DeployOutlook { plan: &plan, login: login_plan, checkout: draft.checkout_gap.as_ref(), time };
     show_plan(&session, &outlook, args, draft.is_alone, console)?;
@@ -392,7 +384,7 @@ fn conclude_plan(plan: &FleetPlan, args: &VerificationArgs, console: &dyn Consol
 /// Takes the patterns out of the plan, which `--json` prints.
 fn check_patterns(session: &SiteSession, draft: &VersionDraft, plan: &mut FleetPlan) -> Result<(), Failure> {
     let known = session.known_hosts();
-    patterns::check_site(&known, plan.hosts.values_mut().map(|plan| plan.patterns.take()))?;
+    patterns::check_site(&known, plan.hosts.values_mut().filter_map(|plan| plan.patterns.take()))?;
     for LimitedCheck { cmd, hosts, .. } in &draft.policy.limited_checks {
         patterns::report(known.review_health_check(cmd, hosts), Exit::Graph)?;
     }

@@ -139,6 +139,8 @@ pub(super) fn steps_for(
         );
     } else if let Some(obstacle) = &host.obstacle {
         return Err(obstacle.clone());
+    } else if let Some(outdated) = host.outdated() {
+        return Err(outdated.to_string());
     } else if host.cluster.is_some() && host.cluster.as_deref() != situation.cluster {
         return Err("the host is a member of another mesh: run `mgmt cluster leave` there first".to_owned());
     } else if let Some(other) = other_site(host, situation.site) {
@@ -304,6 +306,7 @@ impl HostSteps {
 mod tests {
     use clap::{Args as _, FromArgMatches as _};
     use mgmt_agent::content_hash::ContentHash;
+    use mgmt_base::control::status::AgentStatus;
 
     use super::*;
     use crate::ssh::protocol::InstalledService;
@@ -361,10 +364,15 @@ mod tests {
         };
         let (bare, up) = (host(None, None), || Some(MemberState::Up));
         let running = |is_packaged, is_current| Survey {
-            service: Some(InstalledService { is_packaged, is_current, is_enabled: true }),
+            service: Some(InstalledService { is_packaged, is_current, is_enabled: true, stopped_version: None }),
             agent: Some(Default::default()),
             ..host(Some("1"), Some("prod"))
         };
+        let of_release = |version: &str| Survey {
+            agent: Some(AgentStatus { version: version.to_owned(), ..AgentStatus::default() }),
+            ..running(false, false)
+        };
+        let stopped = InstalledService { stopped_version: Some("0.2.0".to_owned()), ..InstalledService::default() };
         let labels: HostLabels = [("canary".into(), "true".into()), ("role".into(), "db".into())].into();
         let labelled = Survey { labels: labels.clone(), ..running(false, true) };
         let results = [
@@ -396,6 +404,9 @@ mod tests {
             decide(&Survey { agent: None, ..running(false, false) }, up(), &[], "--upgrade"),
             decide(&running(true, false), up(), &[], "--upgrade"),
             decide(&Survey { is_newer: true, ..running(false, false) }, up(), &[], "--upgrade"),
+            decide(&of_release("0.4.0"), up(), &[], "--upgrade"),
+            decide(&of_release("0.3.0"), up(), &[], "--upgrade"),
+            decide(&Survey { service: Some(stopped), ..bare.clone() }, None, &[], "-y"),
         ];
         expect_test::expect![[r#"
             install, join
@@ -420,7 +431,10 @@ mod tests {
             upgrade
             the agent is stopped, so its version is unknown: enroll the host without --upgrade first
             mgmt was installed from a package: upgrade it with the package manager
-            the host runs a newer mgmt and cannot be downgraded: upgrade mgmt on this machine"#]]
+            the host runs a newer mgmt and cannot be downgraded: upgrade mgmt on this machine
+            upgrade
+            a runs mgmt 0.3.0: upgrade it to 0.4.0 first
+            a runs mgmt 0.2.0: upgrade it to 0.4.0 first"#]]
         .assert_eq(&results.join("\n"));
     }
 }

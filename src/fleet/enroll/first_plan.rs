@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mgmt_agent::deploy::messages::HostPlan;
 use mgmt_agent::deploy::signed::manifest::{CheckTime, DeployManifest, DeployPolicy};
 use mgmt_base::diagnostic::Escaped;
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::HostLabels;
 use mgmt_site::host_choice::review::KnownHosts;
@@ -83,7 +83,7 @@ fn show_version(
     console.plan(&host_rows(&plans, Extent::Usual))?;
     console.lines(remarks)?;
     let lockouts = plans.iter().filter(|(_, plan)| plan.lockout.is_some()).map(|(name, _)| name.clone()).collect();
-    patterns::check_site(known, plans.into_values().map(|plan| plan.patterns)).map_err(|failure| {
+    patterns::check_site(known, plans.into_values().filter_map(|plan| plan.patterns)).map_err(|failure| {
         Failure::new(
             failure.exit,
             format!("no host was enrolled: fix the errors in version {number} and deploy again first\n{failure}"),
@@ -136,7 +136,6 @@ fn plan(
                 continue;
             }
             Ok(_) => "the collected resources depend on themselves".to_owned(),
-            Err(Failure { exit: Exit::Outdated, .. }) => "the admin runs an older mgmt. See --upgrade".to_owned(),
             Err(failure) => failure.to_string(),
         };
         plan.warnings.push(format!("this plan omits the resources collected from other hosts: {why}"));

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_base::control::admin::{NewToken, StoreChanged};
 use mgmt_base::control::exports::{ExportList, ExportsForgotten, StoredExport};
-use mgmt_base::control::members::{Member, MemberList, MemberRole};
+use mgmt_base::control::members::{Member, MemberList};
 use mgmt_base::control::mesh::{JsonBytes, MeshControlRequest};
+use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Escaped;
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
+use mgmt_base::release::refuse_outdated;
 use mgmt_site::host_choice::HostLabels;
 
 use crate::deploy::link::AgentLink;
@@ -76,6 +78,12 @@ impl EnrolledMesh {
         self.agent = AgentReach::Remote(Arc::new(agent));
     }
 
+    /// Fails if a member runs an unsupported release, whether it is in the host list or not.
+    pub(super) fn check_releases(&self) -> Result<(), Failure> {
+        let status: AgentStatus = self.agent.connect()?.status(false, false)?;
+        refuse_outdated(&status.outdated_members())
+    }
+
     pub(super) fn members(&self) -> Result<MemberList, Failure> {
         self.agent.connect()?.request_mesh(MeshControlRequest::Members)
     }
@@ -101,23 +109,9 @@ impl EnrolledMesh {
     }
 
     /// Removes a member with its exports. Returns what is left for the operator to do.
-    pub(super) fn remove(&self, member: &Member, has_exports: bool) -> Result<String, Failure> {
-        let ask = |request| self.agent.connect()?.request_mesh::<StoreChanged>(request);
-        match ask(MeshControlRequest::RemoveWithExports { host: member.host.clone() }) {
-            // An agent of 0.1.0 answers before the vote has ended, so the host could not be stopped safely.
-            Err(Failure { exit: Exit::Outdated, .. }) if member.role == MemberRole::Master => Err(Failure::new(
-                Exit::Outdated,
-                "mgmt on the admin hosts is too old to remove a master: use --upgrade first",
-            )),
-            Err(Failure { exit: Exit::Outdated, .. }) => {
-                ask(MeshControlRequest::Remove { host: member.host.clone() })?;
-                if has_exports {
-                    self.forget_exports(&member.host)?;
-                }
-                Ok(String::new())
-            }
-            answer => Ok(answer?.advice.unwrap_or_default()),
-        }
+    pub(super) fn remove(&self, member: &Member) -> Result<String, Failure> {
+        let request = MeshControlRequest::RemoveWithExports { host: member.host.clone() };
+        Ok(self.agent.connect()?.request_mesh::<StoreChanged>(request)?.advice.unwrap_or_default())
     }
 
     /// A token for one use by this host.

@@ -231,7 +231,7 @@ impl Removal<'_> {
         }
         match present.filter(|_| host.steps.leaves) {
             Some(member) => {
-                let advice = self.mesh.remove(member, !host.exports.is_empty())?;
+                let advice = self.mesh.remove(member)?;
                 self.console.line(&format!("{} left the mesh", host.name))?;
                 advice.lines().try_for_each(|line| self.console.line(&format!("  {line}")))
             }

@@ -188,15 +188,14 @@ impl SiteInMesh {
         if numbers(self).is_subset(&planned) { Ok(()) } else { Err(Failure::new(Exit::TryAgain, message)) }
     }
 
-    /// By host. A restored mesh has them also for hosts that are no members, which an agent of 0.1.0 does not tell.
-    pub(super) fn inherited_labels(&self, mesh: &EnrolledMesh) -> BTreeMap<String, HostLabels> {
+    /// By host. A restored mesh has them also for hosts that are no members.
+    pub(super) fn inherited_labels(&self, mesh: &EnrolledMesh) -> Result<BTreeMap<String, HostLabels>, Failure> {
         let prefix = format!("{}/", site_key(self.0.site(), "h"));
-        let stored = mesh.shared([prefix.clone()].into()).inspect_err(|failure| tracing::debug!("{failure}"));
-        let stored = stored.into_iter().flatten().filter_map(|(key, value)| {
-            Some((key.strip_prefix(&prefix)?.to_owned(), serde_json::from_slice::<HostReport>(&value.decode()?).ok()?))
+        let labels = mesh.shared([prefix.clone()].into())?.into_iter().filter_map(|(key, value)| {
+            let report: HostReport = serde_json::from_slice(&value.decode()?).ok()?;
+            Some((key.strip_prefix(&prefix)?.to_owned(), report.inherited_labels()))
         });
-        let present = self.0.snapshot.hosts.iter().map(|(name, host)| (name.clone(), host.report.clone()));
-        present.chain(stored).map(|(name, report)| (name, report.inherited_labels())).collect()
+        Ok(labels.collect())
     }
 
     pub(super) fn refresh(&mut self) -> Result<(), Failure> {

@@ -64,7 +64,7 @@ pub(crate) struct KnownMesh {
     pub(crate) cluster: String,
     /// The admins with their names, the one that has answered last first.
     pub(crate) admins: Vec<(String, SshTarget)>,
-    /// The other members. 0.1.0 ignores them, and drops them when it writes the file.
+    /// The other members.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) agents: BTreeMap<String, SshTarget>,
     /// `enroll --remove` has begun to stop all members, so no admin can be asked. The hosts above are left.

@@ -132,16 +132,14 @@ impl RelayedAgent {
         self.used.lock().as_ref().map(|target| target.destination.clone())
     }
 
-    /// The host that answers, and the test of the connection to it. `None` if the host is too old to say its name.
-    pub(crate) fn login_check(&self) -> Result<Option<(String, LoginCheck)>, Failure> {
+    /// The host that answers, and the test of the connection to it.
+    pub(crate) fn login_check(&self) -> Result<(String, LoginCheck), Failure> {
         let mut relay = self.take()?;
-        let status = match relay.exchange(&to_json(RelayRequest::Identify), true) {
-            Err(Failure { exit: Exit::Outdated, .. }) => None,
-            answer => Some(AgentStatus::deserialize(answer?.0).map_err(|_| unknown_form())?),
-        };
+        let answer = relay.exchange(&to_json(RelayRequest::Identify), true)?;
+        let status = AgentStatus::deserialize(answer.0).map_err(|_| unknown_form())?;
         let check = LoginCheck { target: relay.target.clone(), password: self.password(), goal: relay.goal.clone() };
         self.idle.lock().push(relay);
-        Ok(status.map(|status| (status.hostname, check)))
+        Ok((status.hostname, check))
     }
 
     pub(crate) fn password(&self) -> SudoPassword {

@@ -19,6 +19,7 @@ use mgmt_agent::prune::{AccessReview, Operator, PruneOptions, RemnantList};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::release::OutdatedHost;
 use mgmt_site::assemble::{KnownExports, PartSummary};
 use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
@@ -120,6 +121,12 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
+    /// This host, if its agent runs an unsupported release, or would start with one.
+    pub(crate) fn outdated(&self) -> Option<OutdatedHost> {
+        let running = self.agent.as_ref().map(|agent| &agent.version);
+        OutdatedHost::parse(&self.name, running.or_else(|| self.service.as_ref()?.stopped_version.as_ref())?)
+    }
+
     /// The member of a mesh that runs there.
     pub(crate) fn node(&self) -> Option<&NodeStatus> {
         self.agent.as_ref()?.mesh.as_ref()?.node.as_ref().filter(|node| !node.removed)
@@ -141,6 +148,8 @@ pub(crate) struct InstalledService {
     pub(crate) is_enabled: bool,
     /// Whether its program, and the process that runs, equal the program of the worker.
     pub(crate) is_current: bool,
+    /// The version of its program, if that is another one and the agent is stopped.
+    pub(crate) stopped_version: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]

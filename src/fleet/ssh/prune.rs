@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mgmt_agent::action::HostAction;
-use mgmt_agent::deploy::messages::TOO_OLD_TO_PRUNE;
 use mgmt_agent::prune::{PruneAnswer, PruneRequest};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
@@ -18,9 +17,6 @@ use crate::prune_dialog::{self, PruneAnswers, PrunedHosts};
 
 use super::protocol::WorkerRequest;
 use super::{ListSurvey, Setback, SetbackKind, Setbacks, SurveyedHost, operator_address, survey_choice};
-
-/// How the versions begin whose agents keep no ledger.
-const RELEASE_WITHOUT_LEDGER: &str = "0.1.";
 
 struct SshHosts {
     hosts: Vec<SurveyedHost>,
@@ -79,11 +75,9 @@ impl SshHosts {
 impl PrunedHosts for SshHosts {
     fn list(&mut self, patterns: &[String]) -> Result<PruneAnswers, Failure> {
         let request = worker_request(PruneRequest::listing(patterns));
-        let mut answers = self.ask_all(|host| match &host.survey.agent {
-            Some(agent) if agent.version.starts_with(RELEASE_WITHOUT_LEDGER) => {
-                Err(SetbackKind::Refused.because(TOO_OLD_TO_PRUNE))
-            }
-            _ => host.worker.ask(&request),
+        let mut answers = self.ask_all(|host| match host.survey.outdated() {
+            Some(outdated) => Err(SetbackKind::Refused.because(outdated.to_string())),
+            None => host.worker.ask(&request),
         });
         for remnant in answers.values_mut().flat_map(|answer| &mut answer.remnants) {
             remnant.text = ssh_form(&remnant.text);

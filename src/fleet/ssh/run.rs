@@ -224,7 +224,7 @@ impl SshRun {
         for (warning, names) in warnings {
             tracing::warn!("{} (on {})", Escaped(warning), some_of(names));
         }
-        patterns::check_site(&known, hosts.iter_mut().map(|host| host.plan.summary.patterns.take()))?;
+        patterns::check_site(&known, hosts.iter_mut().filter_map(|host| host.plan.summary.patterns.take()))?;
         if !hosts.is_empty() {
             patterns::report(read_settings(&site.folder, true)?.review_health_checks(&known), Exit::Graph)?;
         }

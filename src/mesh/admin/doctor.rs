@@ -14,6 +14,7 @@ use serde::Serialize;
 use tokio::net::UdpSocket;
 
 use mgmt_base::diagnostic::Escaped;
+use mgmt_base::release::OutdatedHost;
 use mgmt_base::time::{rough_duration, unix_ms};
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::pki::token::JoinToken;
@@ -168,6 +169,7 @@ pub fn diagnose(address: SocketAddr, result: &ConnectionResult, trusted: &Truste
                 "network",
                 format!("{address} answered in {} ms: {} with mgmt {}", 2 * latency_ms, member.host, member.version),
             )];
+            findings.extend(OutdatedHost::parse(&member.host, &member.version).as_ref().map(outdated_finding));
             findings.push(ca_finding(member, chain, trusted));
             findings.push(clock_finding(member.unix_ms.saturating_sub(*latency_ms), *now_ms, &member.host));
             if let Some(expires_s) = expires_s.filter(|expires_s| expires_s.saturating_mul(1000) < *now_ms) {
@@ -184,6 +186,12 @@ pub fn diagnose(address: SocketAddr, result: &ConnectionResult, trusted: &Truste
             findings
         }
     }
+}
+
+/// The finding about a host whose release is no longer supported.
+#[must_use]
+pub fn outdated_finding(host: &OutdatedHost) -> Finding {
+    Finding::bad("version", host.to_string(), "deploys and `mgmt enroll` are refused until then")
 }
 
 fn ca_finding(member: &MemberInfo, chain: &[[u8; 32]], trusted: &TrustedCluster) -> Finding {

@@ -45,7 +45,6 @@ use crate::control::key_watch::{KeyWatches, fetch_changes};
 use crate::control::locked_commands::LockedCommands;
 use crate::control::{join_loss, pipe};
 use crate::join::fresh_token::{JoinInstruction, TokenEffect};
-use crate::join::server::token_labels;
 use crate::members::member_health::QUORUM_LOSS_MS;
 use crate::membership_mark::MembershipMark;
 use crate::node::Node;
@@ -317,11 +316,10 @@ impl MeshControl {
         let Some(mesh) = self.mesh_handle.mesh() else {
             return self.join(instruction, timeout).await.map(JoinAttempt::Joined);
         };
-        let (effect, mut unused_labels) = instruction.confirm(mesh.settings(), timeout).await?;
-        if !matches!(effect, TokenEffect::NewPeer) {
-            // A master of an earlier release does not name them.
-            unused_labels.extend(mesh.store().read(|keyspace| token_labels(keyspace, &instruction.token.id)));
-        } else if let Some(loss) = join_loss::of_running(&mesh) {
+        let (effect, unused_labels) = instruction.confirm(mesh.settings(), timeout).await?;
+        if matches!(effect, TokenEffect::NewPeer)
+            && let Some(loss) = join_loss::of_running(&mesh)
+        {
             return Ok(JoinAttempt::WouldLose(loss));
         }
         mesh.apply_token(instruction, effect).await?;

@@ -140,9 +140,7 @@ async fn check_convergence(
 /// Waits until all hosts, including this one, have applied what they collect up to a revision. Hosts that are down do
 /// not count. `lagging` has the hosts that it is still waiting for, so that the caller can name them after a timeout.
 pub async fn wait_for_collectors(mesh: &Mesh, node: &Node, revision: u64, lagging: &mut BTreeSet<String>) {
-    let has_applied = |report: &ConvergenceReport| {
-        report.ended || (report.settled >= revision && report.following.map_or(report.quiet_ms.is_some(), |it| !it))
-    };
+    let has_applied = |report: &ConvergenceReport| report.ended || (report.settled >= revision && !report.following);
     let mut reports = member_reports(mesh, node, |_| true).await;
     loop {
         reports.extend(

@@ -216,7 +216,7 @@ async fn fetch_page(
 ) -> Result<Option<ChangePage>, QueryError> {
     let mut page: Option<ChangePage> = None;
     for offset in (0..LevelLimits::LATEST.value_bytes).step_by(PIECE_BYTES) {
-        let query = PeerQuery::Changes { prefix: prefix.to_owned(), revision, part, offset: Some(offset) };
+        let query = PeerQuery::Changes { prefix: prefix.to_owned(), revision, part, offset };
         let PeerQueryAnswer::Changes(Some(piece)) = query_member(&node.replica, master, query, FETCH_TIMEOUT).await?
         else {
             return Ok(None);

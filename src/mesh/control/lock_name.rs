@@ -1,7 +1,7 @@
 //! The spellings of a lock: `x`, `cluster/x` and `cluster/x:COUNT` are one lock.
 //!
-//! To an agent of 0.1.0, each is a lock of its own. So a holder takes the other spellings too, after `x` and on the same
-//! lease. That excludes the holders on such hosts, whichever of the two comes first.
+//! A holder takes the lock `x` of the store. A holder on 0.4.0 takes `x` first, and then the other spellings on the same
+//! lease, so readers look at those too.
 
 use mgmt_store::model::limits::LOCK_HOLDERS_MAX;
 use mgmt_store::model::record::{LockClaim, LockRecord};
@@ -16,7 +16,6 @@ pub struct LockName<'a> {
     pub name: &'a str,
     /// The count behind the colon.
     pub count: Option<u32>,
-    is_semaphore: bool,
 }
 
 impl<'a> LockName<'a> {
@@ -24,7 +23,7 @@ impl<'a> LockName<'a> {
     #[must_use]
     pub fn parse(text: &'a str) -> Self {
         let Some(rest) = text.strip_prefix(PREFIX).filter(|rest| !rest.is_empty()) else {
-            return Self { name: text, count: None, is_semaphore: false };
+            return Self { name: text, count: None };
         };
         match rest.rsplit_once(':').map(|(name, count)| (name, count.parse())) {
             Some((name, Ok(count @ 1..=LOCK_HOLDERS_MAX))) if !name.is_empty() => {
@@ -37,16 +36,7 @@ impl<'a> LockName<'a> {
     /// The semaphore `cluster/NAME`.
     #[must_use]
     pub const fn semaphore(name: &'a str) -> Self {
-        Self { name, count: None, is_semaphore: true }
-    }
-
-    /// The locks of the store that a holder takes, in this order.
-    #[must_use]
-    pub fn spellings(self, count: u32) -> Vec<(String, u32)> {
-        let with_count = self.is_semaphore.then(|| format!("{PREFIX}{}:{count}", self.name));
-        let others = [format!("{PREFIX}{}", self.name)].into_iter().chain(with_count);
-        let others = others.filter(|other| LockName::parse(other).name == self.name && Key::lock(other).is_ok());
-        [self.name.to_owned()].into_iter().chain(others).map(|name| (name, count)).collect()
+        Self { name, count: None }
     }
 
     /// The holders under all spellings, each once and with the fencing token that it was given. A claim that still

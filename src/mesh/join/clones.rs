@@ -129,7 +129,7 @@ impl CloneWatch {
             endpoint.send_preauth_request(address, PreauthProtocol::Join, pin, |_| message.clone(), PROBE_INTERVAL);
         let response = sent.await.inspect_err(|error| tracing::trace!(%error, "no clone answers")).ok()?;
         let claims = Certificate::from_der(response.chain.into_iter().next()?).ok()?.claims().ok()?;
-        // The address may lead back to this process, as with NAT. A clone of an earlier release answers with a refusal.
+        // The address may lead back to this process, as with NAT.
         (claims.peer == own_peer && response.answer != message).then_some(address)
     }
 }

@@ -1,8 +1,8 @@
 //! The join server: admits hosts that have a token, and renews expired certificates.
 //!
 //! A pure function decides on each request from the store. The order of the steps matters: a linearizable read, the
-//! decision, the use of the token in the log, the registry entry, and only then the certificate. A host that asks again
-//! because the answer was lost gets the same answer, and the token is used once.
+//! decision, one command that uses the token and adds the registry entry, and only then the certificate. A host that
+//! asks again because the answer was lost gets the same answer, and the token is used once.
 
 mod attempts;
 
@@ -23,7 +23,6 @@ use mgmt_consensus::PeerId;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority, CertificateClaims, key_hash};
 use mgmt_consensus::quic::LogThrottle;
 use mgmt_store::client::ReadConsistency;
-use mgmt_store::model::limits::LEVEL_SHARES;
 use mgmt_store::model::outcome::Clash;
 use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{
@@ -48,8 +47,6 @@ pub use admission::{AdmissionDecision, JoinServerFacts, decide_admission, decide
 
 /// Time limit for each step: longer than an election. All steps together take less than the client's time limit.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Limit for used tokens whose host is not in the registry yet.
-const USED_TOKENS_MAX: usize = 256;
 
 /// How often another host may use the token between the decision and its use here.
 const TOKEN_RACES_MAX: usize = 16;
@@ -64,15 +61,7 @@ pub struct JoinServer<P> {
     replica: Option<StoreReplica>,
     attempts: Mutex<FailedAttempts>,
     rejection_log: Mutex<BTreeMap<RejectionKind, LogThrottle>>,
-    /// Serializes admissions at feature levels that count the uses of a token in a command of its own: concurrent ones
-    /// would only conflict. At later levels they run side by side, and share their syncs.
-    admission_lock: tokio::sync::Mutex<()>,
-    /// Tokens that were used here for a host that is not in the registry yet, with its peer id and key.
-    used_tokens: Mutex<BTreeMap<TokenUse, (PeerId, [u8; 32])>>,
 }
-
-/// A token id and the host that it was used for.
-type TokenUse = (String, String);
 
 /// Whether only the owner of a token or a certificate key can get this refusal. Such refusals do not count as guesses:
 /// the request may come from the doctor, which must not block a later join.
@@ -96,8 +85,8 @@ impl<P: Proposer> JoinServer<P> {
         store: Arc<StoreHandle>,
         keyring: Arc<Keyring>,
     ) -> Self {
-        let (attempts, rejection_log, admission_lock, used_tokens) = Default::default();
-        Self { host, client, store, keyring, replica: None, attempts, rejection_log, admission_lock, used_tokens }
+        let (attempts, rejection_log) = Default::default();
+        Self { host, client, store, keyring, replica: None, attempts, rejection_log }
     }
 
     /// Sets the replica through which a master is released before another machine takes its name.
@@ -176,30 +165,14 @@ impl<P: Proposer> JoinServer<P> {
             Err(error) => return JoinServerReply::refused(RejectionKind::Malformed, error.to_string()),
         };
         let Some(authority) = self.keyring.ca() else { return self.refer_to_masters(&facts.masters) };
-        let _lock = match self.store.read(mgmt_store::Keyspace::feature_level) < LEVEL_SHARES {
-            true => match tokio::time::timeout(STEP_TIMEOUT, self.admission_lock.lock()).await {
-                Ok(lock) => Some(lock),
-                Err(_) => {
-                    return JoinServerReply::refused(RejectionKind::TryAgain, "too many hosts are joining: try again");
-                }
-            },
-            false => None,
-        };
         for _ in 0..TOKEN_RACES_MAX {
             let read = self.client.read(ReadConsistency::Linearizable(STEP_TIMEOUT), |keyspace| {
-                decide_admission(
-                    keyspace,
-                    (self.host.cluster, facts),
-                    &request,
-                    signed,
-                    keying_material,
-                    self.has_used_token(&request),
-                )
+                decide_admission(keyspace, (self.host.cluster, facts), &request, signed, keying_material)
             });
             let (host, role) = match read.await.map(|read| read.value) {
                 Ok(Err((kind, why))) => return JoinServerReply::refused(kind, why),
                 Ok(Ok(AdmissionDecision::AlreadyMember { host, role })) => (host, role),
-                Ok(Ok(AdmissionDecision::Admit { host, role, replace, used })) => {
+                Ok(Ok(AdmissionDecision::Admit { host, role })) => {
                     if let Err(why) = self.release_former(&host, request.peer.into()).await {
                         let kind = if matches!(why, ReleaseError::Refused(_)) {
                             RejectionKind::HostTaken
@@ -208,7 +181,7 @@ impl<P: Proposer> JoinServer<P> {
                         };
                         return JoinServerReply::refused(kind, format!("cannot replace {host}: {why}"));
                     }
-                    match self.admit(from, &request, &host, (role, replace, used)).await {
+                    match self.admit(from, &request, &host, role).await {
                         Ok(()) => tracing::info!(%host, %role, %from, token = request.token, "mesh: admitted a host"),
                         Err(StoreCallError::Refused(CommandError::Conflict(Clash::TokenUsed))) => continue,
                         Err(error) => return admission::rejection_reply(error, &request),
@@ -251,9 +224,9 @@ impl<P: Proposer> JoinServer<P> {
         from: SocketAddr,
         request: &JoinRequest,
         host: &HostName,
-        (role, replace, used): (PeerRole, bool, Option<u32>),
+        role: PeerRole,
     ) -> Result<(), StoreCallError> {
-        let (known, level) = self.store.read(|keyspace| (keyspace.peer(host), keyspace.feature_level()));
+        let known = self.store.read(|keyspace| keyspace.peer(host));
         let peer = match known.filter(|known| known.peer == request.peer.into()) {
             Some(member) => PeerRecord { role, ..member },
             None => PeerRecord {
@@ -266,34 +239,9 @@ impl<P: Proposer> JoinServer<P> {
                 admitted: Revision(0),
             },
         };
-        if level >= LEVEL_SHARES {
-            let proof = request.admission.as_ref().ok_or(CommandError::Malformed)?.0;
-            let join = CommandBody::PeerJoin { token: request.token.as_str().into(), host: host.clone(), peer, proof };
-            return self.client.call(join, STEP_TIMEOUT).await.map(drop);
-        }
-        if let Some(used) = used {
-            let consume = CommandBody::TokenConsume { id: request.token.as_str().into(), host: host.clone(), used };
-            self.client.call(consume, STEP_TIMEOUT).await?;
-            self.record_token_use(request);
-        }
-        let admit = CommandBody::PeerAdmit { host: host.clone(), peer, replace };
-        self.client.call(admit, STEP_TIMEOUT).await?;
-        self.used_tokens.lock().remove(&token_use(request));
-        Ok(())
-    }
-
-    /// Whether this request has already used its token here, but the host is not in the registry yet.
-    fn has_used_token(&self, request: &JoinRequest) -> bool {
-        let used_tokens = self.used_tokens.lock();
-        used_tokens.get(&token_use(request)) == Some(&(request.peer.into(), request.public_key.0))
-    }
-
-    fn record_token_use(&self, request: &JoinRequest) {
-        let mut used_tokens = self.used_tokens.lock();
-        if used_tokens.len() >= USED_TOKENS_MAX {
-            used_tokens.pop_first();
-        }
-        used_tokens.insert(token_use(request), (request.peer.into(), request.public_key.0));
+        let proof = request.admission.as_ref().ok_or(CommandError::Malformed)?.0;
+        let join = CommandBody::PeerJoin { token: request.token.as_str().into(), host: host.clone(), peer, proof };
+        self.client.call(join, STEP_TIMEOUT).await.map(drop)
     }
 
     async fn handle_renewal(
@@ -395,11 +343,7 @@ impl<P: Proposer> JoinServer<P> {
 }
 
 /// Labels that cannot be decoded count as none, as they do for a new member.
-pub(crate) fn token_labels(keyspace: &mgmt_store::Keyspace, id: &str) -> BTreeMap<String, String> {
+fn token_labels(keyspace: &mgmt_store::Keyspace, id: &str) -> BTreeMap<String, String> {
     let entry = keyspace.get(&format!("{}{id}", mgmt_store::Key::TOKEN_LABELS));
     entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default()
-}
-
-fn token_use(request: &JoinRequest) -> TokenUse {
-    (request.token.clone(), request.host.clone())
 }

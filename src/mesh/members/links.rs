@@ -56,7 +56,7 @@ async fn survey(group: &StoreGroupReplica, followers: &[(RaftId, String)]) -> Ve
         ask(group, *id, LinksRequest::Probe { members: members.clone() }, PROBE_TIMEOUT + FORWARDING_TIME)
     };
     let answers = join_all(members.iter().map(probe)).await;
-    // A master of an older release cannot probe, so only the other side can tell.
+    // If a master does not answer the leader, only the other side can tell.
     let misses = |from: usize, to: usize| match &answers[from] {
         Some(MemberResponse::Links(LinksResponse::Unreachable(ids))) => Some(ids.contains(&members[to])),
         _ => None,
@@ -84,7 +84,7 @@ async fn ask(
     Some(MemberResponse::decode(&answer).unwrap_or_else(|error| MemberResponse::unsupported(&error)))
 }
 
-/// The pairs of these masters that cannot reach each other. None are known if the leader runs an older release.
+/// The pairs of these masters that cannot reach each other. None are known if the leader does not answer.
 pub async fn find_broken_links(replica: &StoreReplica, masters: Vec<String>) -> Vec<(String, String)> {
     if masters.len() < 3 {
         return Vec::new();

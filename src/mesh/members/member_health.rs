@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mgmt_base::hex::hex;
 use mgmt_base::time::unix_ms;
-use mgmt_consensus::autopilot::{ClusterView, MasterProfile, MastersPolicy, MembershipChange, check_leave};
+use mgmt_consensus::autopilot::{ClusterView, MasterProfile, MembershipChange};
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::pki::PeerRole;
 use mgmt_consensus::replica::MembershipError;
@@ -37,9 +37,6 @@ pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 30_000;
 
 /// A leader without a quorum for longer reports that. Longer than an election.
 pub const QUORUM_LOSS_MS: u64 = 2_000;
-/// Why a host is not removed while the leader, or the agent that asks, cannot release it.
-pub(crate) const OLDER_VERSION: &str = "it is a running master, and an older mgmt in this mesh cannot demote it. Run \
-    `mgmt cluster leave` on it, or finish the upgrade";
 /// Limit for the membership changes that are remembered for status output.
 const CHANGES_REMEMBERED_MAX: usize = 32;
 /// Limit for remembered roles. Without it, they would grow with every peer that ever connected.
@@ -68,7 +65,6 @@ pub struct MemberHealthTable {
     own_peer: PeerId,
     /// See [`HealthReport::batch_bootstrap_host`].
     is_batch_bootstrap_host: bool,
-    policy: MastersPolicy,
     state: Mutex<MemberHealthState>,
     transfers: tokio::sync::mpsc::Sender<LeaderTransferRequest>,
 }
@@ -96,20 +92,11 @@ impl MemberHealthTable {
     pub fn new(
         store: Arc<StoreHandle>,
         (own_peer, role): (PeerId, PeerRole),
-        policy: MastersPolicy,
         transfers: tokio::sync::mpsc::Sender<LeaderTransferRequest>,
     ) -> Self {
         let state = MemberHealthState { roles: BTreeMap::from([(own_peer, role)]), ..MemberHealthState::default() };
         let deploy_reports = ReportInbox::default();
-        Self {
-            deploy_reports,
-            store,
-            own_peer,
-            is_batch_bootstrap_host: false,
-            policy,
-            state: Mutex::new(state),
-            transfers,
-        }
+        Self { deploy_reports, store, own_peer, is_batch_bootstrap_host: false, state: Mutex::new(state), transfers }
     }
 
     /// Says whether this host is a [batch founder](HealthReport::batch_bootstrap_host).
@@ -235,23 +222,6 @@ impl MemberHealthTable {
     pub(crate) fn answer_request(&self, from: &RaftMember, request: LeaderRequest) -> LeaderResponse {
         match request {
             LeaderRequest::Health(health) => self.record_health(from, health),
-            LeaderRequest::MayLeave { host } => {
-                let Some(view) = self.cluster_view() else {
-                    return LeaderResponse::No("member health has not been checked yet".into());
-                };
-                let id_of_host = |(id, health): (&RaftId, &mgmt_consensus::autopilot::MemberHealth)| {
-                    (health.member.host == host).then_some(*id)
-                };
-                match view.members.iter().find_map(id_of_host) {
-                    // The sender would cut it off at once.
-                    Some(id) if host != from.host && view.is_voter(id) && view.members[&id].silent_ms <= UP_MS => {
-                        LeaderResponse::No(OLDER_VERSION.to_owned())
-                    }
-                    Some(id) => check_leave(&view, &self.policy, id)
-                        .map_or_else(|why| LeaderResponse::No(why.to_string()), |()| LeaderResponse::Yes),
-                    None => LeaderResponse::Yes,
-                }
-            }
             LeaderRequest::Transfer { to } => self.request_transfer(from, to.as_deref()),
             LeaderRequest::Report(report) => self.deploy_reports.add(from.peer, report),
             LeaderRequest::Look {} => self.member_views_response(),

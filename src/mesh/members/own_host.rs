@@ -28,6 +28,6 @@ impl OwnHost {
     /// A host of a test.
     pub(crate) fn in_test(cluster: ClusterId, peer: PeerId, name: &str) -> Self {
         let name = HostName::parse(name).expect("tests use valid host names");
-        Self { cluster, peer, name, zone: Vec::new(), versions: FeatureLevels { min: 0, max: 1 } }
+        Self { cluster, peer, name, zone: Vec::new(), versions: super::versions::SUPPORTED_LEVELS }
     }
 }

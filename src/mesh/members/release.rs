@@ -5,17 +5,15 @@
 use std::time::Duration;
 
 use mgmt_base::plural::some_of;
-use mgmt_consensus::autopilot::{CountedVoter, ReleaseProgress, VoteCount};
-use mgmt_consensus::identity::RaftId;
+use mgmt_consensus::autopilot::{ReleaseProgress, VoteCount};
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_consensus::participant::GroupReplica;
 use mgmt_consensus::platform::Platform;
 use mgmt_consensus::{Participant, RaftMember, StateMachine};
 use mgmt_store::{HostName, PeerRole, StoreHandle};
 
-use crate::members::member_health::{OLDER_VERSION, UP_MS};
 use crate::messages::join::RejectionKind;
-use crate::messages::leader::{LeaderRequest, LeaderResponse, VotesRequest, VotesResponse};
+use crate::messages::leader::{VotesRequest, VotesResponse};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::messages::printable;
 use crate::replica::{Recipient, send_request};
@@ -43,9 +41,6 @@ pub enum ReleaseError {
     /// The leader has begun, and not finished.
     #[error("the host has not handed over its vote yet. See `mgmt members`, and try again")]
     Unfinished,
-    /// The leader or the agent that asks does not know the operation.
-    #[error("{OLDER_VERSION}")]
-    OlderVersion,
 }
 
 /// Answers a member whose certificate has this role. `group` is the replica of the leader.
@@ -84,10 +79,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
         if mutant::is(Mutant::RemovedWhileVoting) {
             return Ok(());
         }
-        match self.release(host).await {
-            Err(ReleaseError::OlderVersion) if !self.count_quorum().await?.hears(host) => Ok(()),
-            result => result,
-        }
+        self.release(host).await
     }
 
     /// Releases this host, which then leaves the registry.
@@ -127,10 +119,7 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
         if (votes && !count.hears(host)) || mutant::is(Mutant::ReplacedWhileVoting) {
             return Ok(());
         }
-        match self.request_release(host).await {
-            Err(ReleaseError::OlderVersion) if !votes => Ok(()),
-            result => result,
-        }
+        self.request_release(host).await
     }
 
     /// What the reboot of this host has to wait for, in words. The hosts in `rebooting` go first.
@@ -154,24 +143,8 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
     pub async fn count_votes(&self) -> Option<VoteCount> {
         match self.ask(VotesRequest::Count {}).await {
             Ok(VotesResponse::Count(count)) => count,
-            Err(ReleaseError::OlderVersion) => self.count_with_older_leader().await,
             Ok(VotesResponse::Release(_)) | Err(_) => None,
         }
-    }
-
-    /// Such a leader reports its last periodic check, without a revision for the members that it has never heard.
-    async fn count_with_older_leader(&self) -> Option<VoteCount> {
-        let request = MemberRequest::Leader(LeaderRequest::Look {});
-        let answer = send_request(self.0, Recipient::Leader, &request, ANSWER_TIMEOUT).await;
-        let Ok(MemberResponse::Leader(LeaderResponse::Seen(views))) = answer else { return None };
-        let membership = self.0.status().membership;
-        let voter = |id: &RaftId| {
-            let host = membership.membership().get_node(id).map(|member| member.host.clone()).unwrap_or_default();
-            let view = views.iter().find(|view| view.host == host);
-            CountedVoter { host, is_heard: view.is_some_and(|view| view.revision.is_some() && view.silent_ms <= UP_MS) }
-        };
-        let sets = membership.membership().get_joint_config().iter();
-        Some(VoteCount { sets: sets.map(|set| set.iter().map(voter).collect()).collect() })
     }
 
     async fn count_quorum(&self) -> Result<VoteCount, ReleaseError> {
@@ -204,7 +177,9 @@ impl<G: Platform, M: StateMachine> ReleaseClient<'_, G, M> {
     async fn ask(&self, request: VotesRequest) -> Result<VotesResponse, ReleaseError> {
         match send_request(self.0, Recipient::Leader, &MemberRequest::Votes(request), ANSWER_TIMEOUT).await {
             Ok(MemberResponse::Votes(response)) => Ok(response),
-            Ok(MemberResponse::Refused { kind: RejectionKind::Malformed, .. }) => Err(ReleaseError::OlderVersion),
+            Ok(MemberResponse::Refused { why, kind: RejectionKind::Malformed }) => {
+                Err(ReleaseError::Refused(printable(&why)))
+            }
             Ok(_) | Err(_) => Err(ReleaseError::NoQuorum),
         }
     }

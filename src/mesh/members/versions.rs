@@ -8,13 +8,31 @@
 use std::sync::Arc;
 
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_store::model::limits::LEVEL_SCALE;
 use mgmt_store::model::record::FeatureLevels;
 use mgmt_store::{Keyspace, Revision, StoreHandle};
 
 use crate::state_dir::{MeshStateDir, StateFile, describe_newer_file};
 
-/// The feature levels that this program supports.
-pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_SCALE };
+/// The feature levels that this program supports. The low ones stay, because every log and backup begins there.
+pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: LEVEL_SCALE };
+
+/// The version of a host, if its feature levels tell it: only 0.1.0 lacks [`LEVEL_SCALE`].
+#[must_use]
+pub fn version_by_levels(versions: FeatureLevels) -> Option<&'static str> {
+    (versions.max < LEVEL_SCALE).then_some("0.1.0")
+}
+
+/// What a deploy waits for in a mesh that was reopened from the state of an old release.
+#[must_use]
+pub fn deploy_level_warning(level: u32) -> Option<String> {
+    (level < LEVEL_SCALE).then(|| {
+        format!(
+            "deploys wait until the mesh raises its feature level from {level} to {LEVEL_SCALE}, ten seconds after all \
+             members are upgraded. If a member will not return, run `mgmt cluster remove HOST`"
+        )
+    })
+}
 
 /// The message on a host whose program does not support the feature level of its mesh.
 #[must_use]

@@ -59,13 +59,13 @@ impl SentEntry {
 }
 
 impl ChangePage {
-    /// Without an offset, the page has whole values and no previous entries, for a host of an older version.
+    /// The page has the piece of each value that begins at `offset`.
     #[must_use]
-    pub fn new(batch: WatchBatch, offset: Option<usize>) -> Self {
+    pub fn new(batch: WatchBatch, offset: usize) -> Self {
         let mut is_cut = false;
         let mut sent = |entry: &KeyEntry| {
-            let rest = entry.value.get(offset.unwrap_or(0)..).unwrap_or_default();
-            let piece = offset.and_then(|_| rest.get(..PIECE_BYTES)).unwrap_or(rest);
+            let rest = entry.value.get(offset..).unwrap_or_default();
+            let piece = rest.get(..PIECE_BYTES).unwrap_or(rest);
             is_cut |= piece.len() < rest.len();
             let (created, lease) = (entry.create_revision.0, entry.lease.map(|id| id.0));
             SentEntry { hex: hex(piece), created, version: entry.version, lease }
@@ -75,7 +75,7 @@ impl ChangePage {
             key: event.key.as_str().to_owned(),
             is_binary: event.key.is_binary(),
             entry: if let KeyChange::Put(entry) = &event.change { Some(sent(entry)) } else { None },
-            previous: offset.and(event.previous).map(|entry| (sent(&entry), entry.mod_revision.0)),
+            previous: event.previous.map(|entry| (sent(&entry), entry.mod_revision.0)),
         };
         let changes = batch.events.into_iter().map(change).collect();
         let WatchPosition { revision: Revision(revision), part } = batch.position;
@@ -131,10 +131,9 @@ mod tests {
         let (change, previous) = (KeyChange::Put(entry(PIECE_BYTES + 1, 2)), Some(entry(3 * PIECE_BYTES, 1).into()));
         let event = KeyEvent { revision: Revision(3), key: Key::from_bytes(b"k/\xff").unwrap(), change, previous };
         let batch = WatchBatch { events: vec![event], position: Revision(3).into() };
-        let piece = |number: usize| ChangePage::new(batch.clone(), Some(number * PIECE_BYTES));
+        let piece = |number: usize| ChangePage::new(batch.clone(), number * PIECE_BYTES);
         let two = piece(0).with_next_piece(piece(1)).unwrap();
         assert_eq!(two.clone().into_batch(), None);
         assert_eq!(two.with_next_piece(piece(2)).unwrap().into_batch(), Some(batch.clone()));
-        assert_eq!(ChangePage::new(batch.clone(), None).into_batch().unwrap().events[0].change, batch.events[0].change);
     }
 }

@@ -124,7 +124,7 @@ pub struct JoinRequest {
     pub level_min: u32,
     /// The highest feature level that the host supports.
     pub level_max: u32,
-    /// The token's signature of the admission, which all members check. Needed from feature level 2.
+    /// The token's signature of the admission, which all members check. `None` in a request that only tests its token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admission: Option<HexBytes<64>>,
     /// The host's clock, in milliseconds since 1970.

@@ -9,11 +9,6 @@ use serde::{Deserialize, Serialize};
 pub enum LeaderRequest {
     /// The health report that each member sends every second.
     Health(HealthReport),
-    /// Asks whether a host may leave now, if the sender or the leader does not know [`VotesRequest`].
-    MayLeave {
-        /// The name of the host.
-        host: String,
-    },
     /// An admin asks for a transfer of leadership.
     Transfer {
         /// The new leader; the best candidate if there is no name.

@@ -2,7 +2,10 @@
 //! identifies the sender.
 //!
 //! A request is `{"v":2,"request":{..}}`, its answer is `{"v":2,"response":{..}}`. Other versions have other numbers at
-//! the same place. Hosts that do not support this form use the forms in `legacy`.
+//! the same place.
+
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,10 +18,10 @@ use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::messages::{MESSAGE_BYTES_MAX, MessageError, Version, read_message_within, write_message_within};
 
 /// Size limit of all requests except CA requests and fleet requests.
-pub(super) const REQUEST_BYTES_MAX: usize = 4 << 10;
+const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// Size limit of the answer to a query: that of the transport, so that a page of events fits even if every character is
 /// escaped.
-pub(super) const QUERY_ANSWER_BYTES_MAX: usize = 1 << 20;
+const QUERY_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// How a CA request begins. It may be longer than others, and the limit is checked before a message is parsed.
 const CA_REQUEST_START: &[u8] = br#"{"v":2,"request":{"ca":"#;
 /// How a fleet request begins, and its size limit: it may carry a part of a site.
@@ -156,32 +159,5 @@ impl MemberResponse {
         let may_be_long = message.starts_with(QUERY_ANSWER_START) || message.starts_with(MEMBER_VIEWS_START);
         let bytes_max = if may_be_long { QUERY_ANSWER_BYTES_MAX } else { MESSAGE_BYTES_MAX };
         read_message_within::<ResponseMessage<Self>>(message, bytes_max).map(|message| message.response)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::SystemTime;
-
-    use mgmt_base::event_log::{EventHistory, EventRecord};
-    use mgmt_engine::report::{Report, ReportKind};
-    use mgmt_engine::{Id, Moment};
-
-    use super::*;
-
-    #[test]
-    fn a_page_of_long_texts_fits_into_an_answer() {
-        let report =
-            Report { id: Id::new("noop", "a"), at: Moment::START, kind: ReportKind::Recovered, drift_start: None };
-        let event = EventRecord::from_report(&report, SystemTime::UNIX_EPOCH);
-        let events = EventHistory::new();
-        for _ in 0..100 {
-            let text = "\u{1}".repeat(100 << 10);
-            events.push(EventRecord { drift: Some(text.as_str().into()), text: Some(text), ..event.clone() });
-        }
-        let page = events.page(None, usize::MAX);
-        assert!(page.more && !page.events.is_empty());
-        let answer = MemberResponse::Query(PeerQueryAnswer::Events(page));
-        assert_eq!(MemberResponse::decode(&answer.encode()), Ok(answer));
     }
 }

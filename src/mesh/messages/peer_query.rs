@@ -27,9 +27,8 @@ pub struct ConvergenceReport {
     pub exports: u64,
     /// Its run is ending, so its state does not count any more.
     pub ended: bool,
-    /// Whether it is still applying the values that it collected up to `settled`. 0.3.0 does not say.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub following: Option<bool>,
+    /// Whether it is still applying the values that it collected up to `settled`.
+    pub following: bool,
 }
 
 /// A query. All variants are JSON objects, so that a newer version can add fields to each of them.
@@ -64,9 +63,8 @@ pub enum PeerQuery {
         revision: u64,
         /// The number of changes that it has read of the next one.
         part: u32,
-        /// Asks for the previous entries too, and for the piece of each value that begins here.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        offset: Option<usize>,
+        /// Where the piece of each value begins.
+        offset: usize,
     },
 }
 

@@ -13,7 +13,6 @@ use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{CommandBody, Key, PeerRole, Space};
 
 use crate::members::release::{ReleaseClient, ReleaseError};
-use crate::messages::leader::LeaderRequest;
 use crate::messages::peer_query::PeerQuery;
 use crate::node::{LEADER_TRANSFER_TIMEOUT, LEAVE_TIMEOUT, Node, TRANSFER_POLL};
 use crate::queries::server::{MemberQueryResult, query_all_members, query_members};
@@ -120,27 +119,7 @@ impl Node {
         if let Some(group) = self.replica.group() {
             group.set_draining(true);
         }
-        let result = match release.await {
-            Err(ReleaseError::OlderVersion) => self.drain_with_older_leader().await,
-            result => result,
-        };
-        result.map(|()| self.begin_draining()).inspect_err(|_| self.end_draining())
-    }
-
-    /// Such a leader demotes a host only for its own health report.
-    async fn drain_with_older_leader(&self) -> Result<(), ReleaseError> {
-        let host = self.host.name.to_string();
-        self.ask_leader(LeaderRequest::MayLeave { host }).await.map_err(ReleaseError::Refused)?;
-        self.begin_draining();
-        let has_committed_vote =
-            || self.replica.status().committed_membership.voter_ids().any(|id| id == self.replica.id());
-        let demoted = async {
-            while self.is_master() || has_committed_vote() {
-                self.report_health(false).await;
-                tokio::time::sleep(TRANSFER_POLL * 10).await;
-            }
-        };
-        tokio::time::timeout(LEAVE_TIMEOUT, demoted).await.map_err(|_| ReleaseError::Unfinished)
+        release.await.map(|()| self.begin_draining()).inspect_err(|_| self.end_draining())
     }
 
     fn set_left(&self) {

@@ -25,7 +25,6 @@ use crate::members::links::answer_links_request;
 use crate::members::member_health::MemberHealthTable;
 use crate::members::release::answer_votes_request;
 use crate::messages::join::RejectionKind;
-use crate::messages::legacy::LegacyForm;
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::queries::server::PeerQueryServer;
 use crate::replica::StoreGroupReplica;
@@ -131,16 +130,11 @@ impl RequestHandler for MemberRequestRouter {
 
     fn answer<'a>(&'a self, from: &'a RaftMember, message: &'a [u8], time: LeaderTime) -> AnswerFuture<'a> {
         Box::pin(async move {
-            let form = LegacyForm::of(message);
-            let request = form.map_or_else(|| MemberRequest::decode(message), |form| form.decode_request(message));
-            let response = match request {
+            let response = match MemberRequest::decode(message) {
                 Ok(request) => self.answer_request(from, request, time).await,
                 Err(error) => MemberResponse::unsupported(&error),
             };
-            match form {
-                None => response.encode(),
-                Some(form) => form.encode_response(response),
-            }
+            response.encode()
         })
     }
 }
@@ -169,7 +163,6 @@ impl AutopilotHooks for MemberRequestRouter {
 
 #[cfg(test)]
 mod tests {
-    use mgmt_consensus::autopilot::MastersPolicy;
     use mgmt_consensus::pki::PeerRole;
     use mgmt_consensus::{Incarnation, PeerId};
 
@@ -185,7 +178,7 @@ mod tests {
         let (transfers, _) = tokio::sync::mpsc::channel(1);
         let (ca_keys, receiver) = CaKeySender::new();
         let own = (PeerId(1), PeerRole::Agent);
-        let member_health = Arc::new(MemberHealthTable::new(Arc::default(), own, MastersPolicy::LAN, transfers));
+        let member_health = Arc::new(MemberHealthTable::new(Arc::default(), own, transfers));
         let router = MemberRequestRouter {
             leader_service: Arc::new(LeaderService::new(Box::new(|_| PeerRole::Agent), Arc::default())),
             address_book: Arc::new(AddressBook::new(
@@ -225,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_have_the_form_of_their_requests() {
+    async fn unknown_requests_are_refused() {
         let ((router, _receiver), from) = (router(), member());
         let mut answers = Vec::new();
         for message in [
@@ -235,12 +228,6 @@ mod tests {
             br#"{"v":2,"request":{"query":{"horoscope":{}}}}"#,
             br#"{"v":2,"request":{"horoscope":{}}}"#,
             br#"{"v":3,"request":{"leader":{"look":{}}}}"#,
-            br#"{"look":{}}"#,
-            br#"{"horoscope":{}}"#,
-            b"\x07\0\0\0\0\0\0\0",
-            br#"{"v":1,"inquiry":{"farewell":{}}}"#,
-            br#"{"v":1,"inquiry":{"horoscope":{}}}"#,
-            br#"{"v":1,"hand":"horoscope"}"#,
             b"",
         ] {
             answers.push(String::from_utf8(router.answer(&from, message, TIME).await.to_vec()).unwrap());
@@ -252,12 +239,6 @@ mod tests {
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet`, `changes` at line 1 column 38","kind":"malformed"}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query`, `lease-time-left`, `votes`, `links` at line 1 column 29","kind":"malformed"}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: its version is 3, not 2 at line 1 column 6","kind":"malformed"}}}
-            {"no":"member health has not been checked yet"}
-            {"no":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `health`, `may-leave`, `transfer`, `look`, `report` at line 1 column 12"}
-
-            {"v":1,"answer":{"noted":{}}}
-            {"v":1,"answer":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet`, `changes` at line 1 column 29","kind":"malformed"}}}
-            {"v":1,"handed":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `authority`, `renew`, `fetch`, `authorities`, `rotate`, `refresh`, `grant-admin` at line 1 column 25","kind":"malformed"}}}
-            {"no":"a message that this version of mgmt does not support: EOF while parsing a value at line 1 column 0"}"#]].assert_eq(&answers.join("\n"));
+            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: EOF while parsing a value at line 1 column 0","kind":"malformed"}}}"#]].assert_eq(&answers.join("\n"));
     }
 }

@@ -183,7 +183,7 @@ impl PeerQueryServer {
         let (settled, publishing, ended) =
             (progress.settled, progress.publishing, self.is_ending.load(Ordering::Relaxed));
         // Read after `settled`, so that it covers the graph of that revision.
-        let following = Some(self.agent().ok()?.is_following_mesh());
+        let following = self.agent().ok()?.is_following_mesh();
         Some(ConvergenceReport { converged, quiet_ms, settled, publishing, exports, ended, following })
     }
 
@@ -262,9 +262,8 @@ impl PeerQueryServer {
             Ok(status) => status,
             Err(refusal) => return refusal,
         };
-        let health = status.summary.as_mut().and_then(|summary| summary.health.as_mut());
-        if let Some(health) = health.filter(|_| !self.is_admin(reader)) {
-            health.restrict();
+        if let Some(summary) = status.summary.as_mut().filter(|_| !self.is_admin(reader)) {
+            summary.health.restrict();
         }
         PeerQueryAnswer::Status(Box::new(status))
     }

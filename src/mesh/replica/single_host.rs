@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use mgmt_consensus::{PeerId, StateMachine as _};
 use mgmt_store::command::{Command, Origin};
-use mgmt_store::model::record::FeatureLevels;
 use mgmt_store::{
     AttemptError, HostName, LeaseId, PeerRole, Proposer, ReplicatedStoreClient, Revision, StoreHandle, StoreMachine,
     StoreWatches,
@@ -37,7 +36,7 @@ struct Inner {
 impl SingleHostLog {
     pub(crate) fn new(host: &str, peer: PeerId, start_unix_ms: u64) -> Self {
         let state = Arc::<StoreHandle>::default();
-        let machine = StoreMachine::restart(state.clone(), FeatureLevels { min: 0, max: 1 });
+        let machine = StoreMachine::restart(state.clone(), crate::members::versions::SUPPORTED_LEVELS);
         Self(Arc::new(Inner {
             member: Origin {
                 host: HostName::parse(host).expect("tests use valid host names"),

@@ -206,8 +206,9 @@ numbered! {
         TokenHost = 6 "the token is for another host",
         /// The token has expired.
         TokenExpired = 7 "the token has expired",
-        /// A member does not support the level, or the level would fall.
-        FeatureLevel = 8 "the feature level cannot be lowered, and every member must support it",
+        /// A member does not support the level, the level would fall, or the command needs a higher one.
+        FeatureLevel = 8 "the mesh's feature level does not allow this: it only rises, once all members support it. \
+            Upgrade or remove those that do not",
         /// The lock is held, and the caller did not want to wait.
         Held = 9 "the lock is held",
         /// The semaphore is in use with another count.

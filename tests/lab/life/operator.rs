@@ -7,7 +7,7 @@ use mgmt_testkit::process::ProgramOutput;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::tools::releases::LAST_RELEASE;
+use crate::tools::releases::last_release;
 use crate::tools::requirements::print_result;
 
 use super::client::KEY_PREFIX;
@@ -38,7 +38,7 @@ pub(super) struct FleetOperator<'a> {
 impl<'a> FleetOperator<'a> {
     pub(super) fn found_with_last_release(machines: &'a FleetMachines) -> Self {
         let mut operator = Self { machines, program: "/opt/mgmt", versions: BTreeMap::new(), done: 0 };
-        machines.laptop.control("put", &[&LAST_RELEASE.program(), operator.program]);
+        machines.laptop.control("put", &[&last_release(), operator.program]);
         machines.laptop.write("/srv/site/graph.yaml", GRAPH);
         machines.laptop.write("/srv/site/haproxy.cfg.j2", include_str!("site/haproxy.cfg.j2"));
         operator.enroll_all("");

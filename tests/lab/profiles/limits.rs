@@ -7,7 +7,6 @@ use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use super::boot;
 use crate::debian_releases::RELEASE_NEEDS;
-use crate::tools::releases::RELEASE_4;
 use crate::tools::requirements::Requirement;
 use crate::tools::slots::{LIGHT, MEDIUM};
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
@@ -95,24 +94,4 @@ fn library_kinds_accept_the_accounts_of_a_directory() {
     apply(&host, resources).shows(0, &["3 changed"]);
     assert_eq!(host.sh("stat -c %u:%g /srv/password /srv/a.key /opt/tools"), "20001:20513\n20001:20513\n20001:20000\n");
     apply(&host, resources).shows(0, &["3 ok"]);
-}
-
-#[test]
-#[ignore = "long: .ci/release profiles"]
-fn a_rule_that_the_fourth_release_overlooked_is_deleted_only_after_confirmation() {
-    needs!(MEDIUM.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
-    let host = boot(Profile::Ubuntu2604, "ufw");
-    host.sh("ufw allow 5432/tcp");
-    // It imitates mawk 20260302, in which a leading pattern `NF` matches nothing after a function that uses `$NF`.
-    let awk = r#"#!/bin/bash
-        arguments=("${@/%\} NF/\} 0}")
-        exec /usr/bin/awk "${arguments[@]/$'\n    NF { parse'/$'\n    0 { parse'}""#;
-    host.write("/usr/local/bin/awk", awk);
-    host.write("/srv/graph.yaml", "resources: {ufw_rule: [{port: 5432, action: absent}]}");
-    fs::copy(RELEASE_4.program(), host.path("/srv/old")).unwrap();
-    host.sh("chmod +x /usr/local/bin/awk; /srv/old apply /srv/graph.yaml; ufw show added | grep 5432");
-
-    host.run_any(&["mgmt", "apply", "/srv/graph.yaml"]).shows(1, &["mgmt confirm"]);
-    host.sh("ufw show added | grep 5432; mgmt resume --accept --yes; mgmt apply /srv/graph.yaml");
-    assert!(!host.sh("ufw show added").contains("5432"));
 }

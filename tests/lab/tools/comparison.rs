@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mgmt_testkit::process::MGMT;
 
-use crate::tools::releases::LAST_RELEASE;
+use crate::tools::releases::last_release;
 use crate::tools::requirements::print_result;
 use figure::{Figure, FigureUnit, format_table, measure_until_sure};
 
@@ -16,7 +16,7 @@ use figure::{Figure, FigureUnit, format_table, measure_until_sure};
 /// `measure` gets the path of a binary. Both binaries must have the same build profile.
 pub(crate) fn compare_with_last_release<const N: usize>(names: [&str; N], measure: impl Fn(&str) -> [Duration; N]) {
     let figures = measure_until_sure(|| {
-        let times = [measure(&MGMT), measure(&LAST_RELEASE.program())];
+        let times = [measure(&MGMT), measure(&last_release())];
         let millis = |at: usize| times.map(|of_binary| of_binary[at].as_secs_f64() * 1000.0);
         (0..N).map(|at| Figure::new(names[at], FigureUnit::Millis, &millis(at))).collect()
     });

@@ -201,7 +201,6 @@ fn a_forged_permit_cannot_shorten_the_canary_or_the_wait_for_new_files() {
     let trust = new_site("prod").1;
     let mut version = DeployManifest { canary: Some("web1".to_owned()), ..manifest(&trust, 6) };
     assert_eq!(version.soak_of("web2", true).as_secs(), 10, "no shorter soak is signed");
-    assert!(!serde_json::to_string(&version).unwrap().contains("later_soak_ms"), "0.2.0 can read it");
     version.policy.later_soak_ms = Some(2000);
     let soaks = [("web1", true), ("web2", false), ("web2", true)].map(|(host, it)| version.soak_of(host, it).as_secs());
     assert_eq!(soaks, [10, 10, 2]);

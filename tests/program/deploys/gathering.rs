@@ -1,19 +1,14 @@
 //! The leader gathers reports: the conditions of each host still hold, and a host adds little to an entry.
 
-use std::process::ExitCode;
-
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::host::reporting::ReportWrite;
 use mgmt_agent::deploy::leader::batches::report_batch;
 use mgmt_agent::deploy::records::{HostReport, HostStage, OfferReport, SiteRecords, put_record};
 use mgmt_consensus::PeerId;
 use mgmt_store::command::Txn;
-use mgmt_store::model::limits::{LEVEL_RANGES, LEVEL_SCALE};
+use mgmt_store::model::limits::LEVEL_SCALE;
 use mgmt_store::model::record::{FeatureLevels, PeerRecord};
 use mgmt_store::{Command, CommandBody, HostName, Keyspace, Origin, PeerRole, Revision, StoreRequest};
-use mgmt_testkit::host_process::HostRecipe;
-
-use super::local_fleet::LocalFleet;
 
 /// The store of a mesh with one site. Host 0 leads.
 struct GatheringLeader(Keyspace);
@@ -127,37 +122,4 @@ fn a_report_is_stored_only_under_the_name_of_a_member_that_has_sent_it() {
     let of_other = leader.write(1, HostStage::RolledBack);
     leader.gather([(2, &of_other), (7, &of_other)]);
     assert_eq!(Vec::from_iter(leader.records().reports().into_keys()), ["web002"]);
-}
-
-/// A test program can only be entered through a test, so the host of the lower level starts this one.
-#[test]
-#[ignore = "slow: .ci/run"]
-fn hosts_write_their_own_reports_until_the_level_rises_in_a_deploy() -> ExitCode {
-    const LOWER_LEVEL_VARIABLE: &str = "MGMT_TEST_LOWER_LEVEL";
-    if std::env::var_os(LOWER_LEVEL_VARIABLE).is_some() {
-        let words = std::env::args_os().skip_while(|word| word != "--").skip(1);
-        return mgmt::cli::run_with_versions(FeatureLevels { min: 0, max: LEVEL_RANGES }, words);
-    }
-    let program = std::env::current_exe().unwrap();
-    let test = "deploys::gathering::hosts_write_their_own_reports_until_the_level_rises_in_a_deploy";
-    let words = [program.to_str().unwrap(), test, "--exact", "--ignored", "--nocapture", "--"].map(str::to_owned);
-    let lower = |recipe| HostRecipe { replacement_program: words.into(), ..recipe }.with_env(LOWER_LEVEL_VARIABLE, "1");
-    let mut fleet = LocalFleet::start_with(lower, &[("web1", ""), ("web2", "")]);
-    let level = |fleet: &LocalFleet| fleet.recipe("web2").status().and_then(|it| it["mesh"]["level"].as_u64());
-    fleet.deploy_motd("one");
-    fleet.write_motd(&fleet.anna, "two");
-    // The three soaks outlast the wait before the level rises.
-    fleet.anna.run("deploy site --soak 8 --first web1 --no-wait").shows(0, &[]);
-    fleet.wait_for_motd("web1", "two");
-    assert_eq!(level(&fleet), Some(LEVEL_RANGES.into()));
-    let leader = fleet.hosts.get("lb1");
-    leader.kill();
-    leader.recipe.replacement_program.clear();
-    leader.restart();
-    fleet.wait_until("the level rises", || level(&fleet) == Some(LEVEL_SCALE.into()));
-    fleet
-        .anna
-        .run("deploy status --follow --require-all")
-        .shows(0, &["Deploy complete: 3 updated. All hosts run version 2."]);
-    ExitCode::SUCCESS
 }

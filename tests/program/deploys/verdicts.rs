@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use mgmt_base::control::health::HealthGrade;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, health_of_agent, health_of_peer, verdict};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, verdict};
 use mgmt_testkit::process::ProgramOutput;
 use serde_json::json;
 
@@ -196,25 +195,7 @@ fn a_host_that_has_failed_the_done_version_says_so_and_tries_again() {
 }
 
 #[test]
-fn a_host_that_sends_no_grade_gets_one_from_its_status() {
-    let without_quorum = serde_json::from_value(json!({"mesh": {"stage": "member", "quorum": false}})).unwrap();
-    assert_eq!(health_of_agent(&without_quorum).grade, HealthGrade::Critical);
-    for (mut peer, grade) in [
-        (json!({"counts": {"clean": 1, "busy": 1, "waiting": 1}}), HealthGrade::Ok),
-        (json!({"counts": {"paused": 1}}), HealthGrade::Warning),
-        (json!({"counts": {"failed": 1}, "summary": {"warnings": 1}}), HealthGrade::Critical),
-        (json!({"summary": {"warnings": 1}}), HealthGrade::Warning),
-        (json!({"summary": {"lacks": 2, "deployed": 1}}), HealthGrade::Warning),
-        (json!({"summary": {"refusal": "the store is full"}}), HealthGrade::Critical),
-        (json!({"graph": {"error": "line 3"}}), HealthGrade::Critical),
-    ] {
-        peer["answered"] = true.into();
-        assert_eq!(health_of_peer(&serde_json::from_value(peer.clone()).unwrap()).grade, grade, "{peer}");
-    }
-}
-
-#[test]
-fn the_status_of_any_release_is_judged() {
+fn a_resource_is_judged_by_its_reason_or_else_by_its_state() {
     for (resource, grade) in [
         (json!({"standing": "failed"}), Grade::Critical),
         (json!({"standing": "held", "reason": "a newer one"}), Grade::Critical),

@@ -128,7 +128,7 @@ fn the_page_of_a_host_without_a_mesh_has_its_problems_differences_and_earlier_ru
     };
     let state = get("state");
     let (row, problem) = (&state["hosts"][0], &state["problems"][0]);
-    assert!(row["state"] == "failed" && row["failed"] == 1 && row["is_older"] == false, "{state}");
+    assert!(row["state"] == "failed" && row["failed"] == 1, "{state}");
     assert!(problem["subject"] == "exec[broken]" && problem["since"].is_string(), "{state}");
     assert_has(problem["at"].as_str().unwrap(), &["graph.yaml:7"]);
     assert_has(&get("hosts/h")["resources"][1].to_string(), &["would change", "-by hand", "+wanted"]);

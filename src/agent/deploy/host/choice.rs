@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use mgmt_consensus::mutant::{self, Mutant};
 
+use mgmt_base::release::parse_program_version;
+
 use crate::deploy::records::{HostPermit, Rollout, RolloutState, SiteRecords};
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
-use crate::deploy::signed::manifest::{BundleId, DeployManifest, parse_program_version};
+use crate::deploy::signed::manifest::{BundleId, DeployManifest};
 use crate::deploy::signed::text::{Signed, SignedText};
 use crate::obeyed_site::ObeyedSite;
 

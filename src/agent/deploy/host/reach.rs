@@ -157,7 +157,7 @@ async fn ask(node: &Node, is_witness: impl Fn(&str) -> bool, ports: BTreeSet<u16
     answers.into_iter().filter_map(|(host, answer)| Some((host, answer.ok()?))).collect()
 }
 
-/// The answers of the witnesses. Older ones give none.
+/// The answers of the witnesses.
 async fn ask_mesh_port(node: &Node, witnesses: &BTreeMap<String, ReachResult>) -> Vec<Option<u16>> {
     let answers = call_hosts(node, |host| witnesses.contains_key(host), &FleetRequest::ReachMesh, ANSWER_TIMEOUT).await;
     answers.into_values().flatten().collect()

@@ -9,7 +9,6 @@ use mgmt_mesh::messages::member_request::{MemberRequest, MemberResponse};
 use mgmt_mesh::node::Node;
 use mgmt_mesh::replica::{Recipient, send_request};
 use mgmt_store::command::Txn;
-use mgmt_store::model::limits::LEVEL_SCALE;
 use mgmt_store::{CommandBody, CommandEffect, Keyspace, StoreHandle};
 
 use crate::content_hash::ContentHash;
@@ -66,7 +65,7 @@ impl ReportWrite {
         self.request.claims.is_some_and(|claimed| claimed != records.permit_revisions(&self.host)).then_some(false)
     }
 
-    /// Sends the report to the leader of a mesh at [`LEVEL_SCALE`], and returns whether `store` has got it in time.
+    /// Sends the report to the leader, and returns whether `store` has got it in time.
     pub async fn send<G: Platform, M: StateMachine>(&self, replica: &Participant<G, M>, store: &StoreHandle) -> bool {
         let answer = send_request(replica, Recipient::Leader, &self.message(), REPORT_TIMEOUT).await;
         if !matches!(answer, Ok(MemberResponse::Leader(LeaderResponse::Yes))) {
@@ -84,10 +83,9 @@ impl ReportWrite {
         tokio::time::timeout(GATHER_TIME_MAX + REPORT_TIMEOUT, outcome).await.unwrap_or(false)
     }
 
-    /// Returns whether the store has the report. The host writes it itself if the leader may be of an older release,
-    /// or if it is too long for a request.
+    /// Returns whether the store has the report. The host writes it itself if it is too long for a request.
     pub async fn store(self, node: &Node) -> bool {
-        if node.store.read(Keyspace::feature_level) >= LEVEL_SCALE && self.message().encode().is_ok() {
+        if self.message().encode().is_ok() {
             return self.send(&node.replica, &node.store).await;
         }
         let result = node.client.call_and_apply(CommandBody::Txn(self.txn), 2 * REPORT_TIMEOUT).await;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_base::release::parse_program_version;
 use mgmt_base::verdict::ResourceFacts;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::reason::Reason;
@@ -18,7 +19,7 @@ use crate::deploy::messages::{ReachResult, VerificationPhase};
 use crate::deploy::records::{
     HostReport, HostStage, LoginState, OfferReport, RollbackReason, Unverified, VerificationNotes,
 };
-use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank, parse_program_version};
+use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 

@@ -12,8 +12,7 @@ use mgmt_mesh::node::Node;
 use mgmt_site::host_choice::HostLabels;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::command::{Txn, TxnOp};
-use mgmt_store::model::limits::LEVEL_DEPLOYS;
-use mgmt_store::{Keyspace, PeerRole, StoreCallError};
+use mgmt_store::{PeerRole, StoreCallError};
 
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::Publication;
@@ -60,18 +59,7 @@ pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, 
         Failure::new(Exit::TryAgain, format!("cannot write to the mesh's store: {error}{hint}"))
     };
     for _ in 0..ATTEMPTS_MAX {
-        let level = node
-            .client
-            .read(ReadConsistency::Linearizable(STORE_TIMEOUT), Keyspace::feature_level)
-            .await
-            .map_err(unavailable)?
-            .value;
-        if level < LEVEL_DEPLOYS {
-            return Err(Failure::new(
-                Exit::Outdated,
-                "deploys need this version of mgmt on all hosts: `mgmt status` shows the older ones",
-            ));
-        }
+        node.client.read(ReadConsistency::Linearizable(STORE_TIMEOUT), |_| ()).await.map_err(unavailable)?;
         let (trust, presence) = (stored_trust(node, site), HostPresence::ask(node).await.unwrap_or_default());
         let txn = node.store.read(|keyspace| {
             let records = SiteRecords { keyspace, site };

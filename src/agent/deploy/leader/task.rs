@@ -6,7 +6,6 @@ use std::time::Duration;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_mesh::node::Node;
 use mgmt_store::command::Txn;
-use mgmt_store::model::limits::LEVEL_SCALE;
 use mgmt_store::{CommandBody, CommandEffect, Revision, Space, StoreCallError};
 use tokio::time::{Instant, sleep};
 
@@ -93,13 +92,7 @@ pub(super) fn step_transaction(records: SiteRecords<'_>, step: &RolloutStep) -> 
 /// The command for a step that was decided from the state at a revision. `None` if it is out of date already.
 fn step_command(records: SiteRecords<'_>, step: &RolloutStep, read_at: Revision) -> Option<CommandBody> {
     let mut premises = step.permits.keys().map(|host| format!("h/{host}")).chain(["step", "turn"].map(str::to_owned));
-    premises.all(|name| records.revision(&name) <= read_at).then(|| {
-        if records.keyspace.feature_level() >= LEVEL_SCALE {
-            CommandBody::DeployBatch(step_batch(records, step))
-        } else {
-            CommandBody::Txn(step_transaction(records, step))
-        }
-    })
+    premises.all(|name| records.revision(&name) <= read_at).then(|| CommandBody::DeployBatch(step_batch(records, step)))
 }
 
 /// Waits until a record has changed after a revision, or a host has sent a report.

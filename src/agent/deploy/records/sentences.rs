@@ -20,7 +20,7 @@ impl<'r> RollbackReason<'r> {
     pub fn decode(stored: &'r str) -> Self {
         let without_time = Self { seconds: 0, cause: stored };
         let Some((time, cause)) = stored.split_once(": ") else { return without_time };
-        // 0.2.0 sends "at once".
+        // Reports that 0.2.0 stored say "at once".
         if matches!(time, "immediately" | "at once") {
             return Self { seconds: 0, cause };
         }

@@ -37,13 +37,13 @@ pub enum OperatorAction {
     Plan {
         files: Option<BundleId>,
         guards: bool,
-        /// What other hosts would share differently. 0.3.0 rejects the command unless this is empty.
+        /// What other hosts would share differently.
         #[serde(default, skip_serializing_if = "SharedChanges::is_empty")]
         shared: SharedChanges,
-        /// The version's rolling restart. 0.3.0 rejects the command if it has one.
+        /// The version's rolling restart.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restart: Option<ServiceRestart>,
-        /// The earlier version that this one redeploys. 0.3.0 rejects the command if there is one.
+        /// The earlier version that this one redeploys.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rollback_target: Option<u64>,
     },
@@ -59,7 +59,7 @@ pub enum OperatorAction {
     Remnants { patterns: Vec<String> },
     /// Remove or forget them. `shown` has a digest for each host, of its name and of the list that the operator has seen.
     Prune { patterns: Vec<String>, keep: bool, shown: Vec<String> },
-    /// Any other action on a host. `Pause`, `Resume`, `Remnants` and `Prune` are the spellings that 0.2.0 reads.
+    /// Any other action on a host.
     Act(HostAction),
 }
 
@@ -84,7 +84,7 @@ pub enum DeployDecision {
     RollBack,
 }
 
-/// Uses the spelling of 0.2.0 where there is one.
+/// Uses the action's own variant where there is one, as 0.4.0 does.
 impl From<HostAction> for OperatorAction {
     fn from(action: HostAction) -> Self {
         match action {

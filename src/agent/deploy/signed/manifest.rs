@@ -42,10 +42,10 @@ pub struct DeployPolicy {
     pub checks: Vec<String>,
     /// Shell commands that run when a host has gone back.
     pub undo: Vec<String>,
-    /// Further checks. They stand apart, so that older hosts can take the versions that have none.
+    /// Further checks, which only run on some hosts, or only after the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limited_checks: Vec<LimitedCheck>,
-    /// The soak of a host whose group has a verified host. 0.2.0 rejects a manifest that has this field.
+    /// The soak of a host whose group has a verified host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later_soak_ms: Option<u64>,
 }
@@ -204,10 +204,8 @@ pub struct DeployManifest {
     pub policy: DeployPolicy,
     /// The resources whose removals beyond the limit are accepted.
     pub removals: Vec<String>,
-    /// 0.3.0 rejects a manifest that has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_after: Option<StopAfter>,
-    /// 0.3.0 rejects a manifest that has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<ServiceRestart>,
 }
@@ -231,9 +229,4 @@ impl SignedKind for DeployManifest {
     fn validate(&self) -> Result<(), String> {
         self.policy.validate()
     }
-}
-
-/// Parses a version of mgmt, such as `0.1.0`.
-pub fn parse_program_version(text: &str) -> Option<[u64; 3]> {
-    text.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<_>>>()?.try_into().ok()
 }

@@ -112,25 +112,21 @@ impl AgentControlHandler {
             copy: copy.clone(),
             site: site.path.clone(),
             managed: managed.clone(),
-            history: Some(Box::new(self.applies.history())),
+            history: Box::new(self.applies.history()),
             running_graph: self.running_graph_in(&site.path),
             hand_edits: self.applies.hand_edits(&managed),
         });
         send(connection, HandoverReply::Ready(destination)).await?;
-        let terms = match connection.read_line().await.as_deref() {
-            None => {
-                block_in_place(|| drop(scratch));
-                return Ok(());
-            }
-            // A command of 0.3.0 sends no terms.
-            Some("\n") => ApplyTerms::default(),
-            Some(line) => serde_json::from_str(line).map_err(|error| other_release(&error))?,
+        let Some(line) = connection.read_line().await else {
+            block_in_place(|| drop(scratch));
+            return Ok(());
         };
+        let terms: ApplyTerms = serde_json::from_str(&line).map_err(|error| other_release(&error))?;
         let events = self.records.attend(&wait.by, &[]);
         let order = ApplyOrder { offer, terms, by: wait.by.clone(), site, scratch, copy, managed };
         let serial = self.applies.order(order).await?;
         drop(turn);
-        send(connection, HandoverReply::Installed { kept: None, serial: Some(serial) }).await?;
+        send(connection, HandoverReply::Installed { serial }).await?;
         self.report_apply(serial, events, wait, connection).await
     }
 
@@ -154,7 +150,7 @@ impl AgentControlHandler {
                 break report;
             } else if wait.limit.is_some_and(|limit| start.elapsed() >= limit) {
                 break block_in_place(|| self.final_report(RunEnding::TimedOut));
-            } else if let Some(new) = progress.filter(|it| wait.wants_progress && shown.insert(it.word())) {
+            } else if let Some(new) = progress.filter(|it| shown.insert(it.word())) {
                 send(connection, HandoverReply::Progress(new)).await?;
             } else if is_applying && Instant::now() >= working_at {
                 working_at = Instant::now() + PROGRESS_LOG_INTERVAL;
@@ -167,9 +163,7 @@ impl AgentControlHandler {
         let outcome = self.applies.latest().1;
         if let Some(outcome) = outcome.filter(|it| it.serial == serial && result.ending == RunEnding::Finished) {
             result.is_stuck |= outcome.reason.is_some();
-            if wait.wants_progress {
-                send(connection, HandoverReply::Outcome(Box::new(outcome))).await?;
-            }
+            send(connection, HandoverReply::Outcome(Box::new(outcome))).await?;
         }
         send(connection, HandoverReply::Finished { result, obstacles }).await
     }

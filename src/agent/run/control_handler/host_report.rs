@@ -111,7 +111,7 @@ impl AgentControlHandler {
             more_problems: (exports.len() + problems.len()).saturating_sub(REPORTED_RESOURCES_MAX) as u64,
             pauses: self.reported_pauses().into_iter().take(REPORTED_RESOURCES_MAX).map(public).collect(),
             warnings,
-            health: Some(health),
+            health,
         }
     }
 

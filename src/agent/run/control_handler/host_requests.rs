@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use mgmt_base::control::host::{HostControlRequest, PendingWork};
-use mgmt_base::control::status::HostOverview;
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
@@ -24,8 +23,6 @@ use crate::service::metrics::AgentFigures;
 use crate::service::selector::ResourceSelector;
 
 use super::AgentControlHandler;
-
-const OVERVIEW_EVENTS: usize = 200;
 
 fn parse_ids(resources: &[String]) -> BTreeSet<Id> {
     resources.iter().filter_map(|text| Id::parse(text)).collect()
@@ -62,22 +59,11 @@ impl AgentControlHandler {
                 to_json(tokio::task::block_in_place(|| enforced_graph(self)))
             }
             HostControlRequest::Metrics => self.metrics().await?.into(),
-            HostControlRequest::Overview => to_json(self.overview().await),
             HostControlRequest::Summary => {
                 let snapshot = self.engine.snapshot_where(VertexDetails::is_notable);
                 to_json(tokio::task::block_in_place(|| self.summary(&snapshot)))
             }
         })
-    }
-
-    async fn overview(&self) -> HostOverview {
-        let (mut status, graph) = (self.host_status(true), self.engine.graph());
-        let name = |number: usize| graph.vertices()[number].id.to_string();
-        let edges = graph.all_edges().map(|edge| (name(edge.from), name(edge.to), edge.notify)).collect();
-        let events = self.events.follow(OVERVIEW_EVENTS).0;
-        let events = events.iter().map(|event| (event.time.clone(), event.shortened().to_string())).collect();
-        status.peers = Some(self.mesh.peers().await);
-        HostOverview { status, edges, events }
     }
 
     /// Does at once what events, polls and retries would do some time. It runs no command that they would not run.

@@ -66,8 +66,10 @@ impl AgentControlHandler {
 
     pub(in crate::run) fn brief_status(&self, is_for_admin: bool) -> BriefStatus {
         let status = self.status();
-        let mut health = status.summary.and_then(|summary| summary.health);
-        health.iter_mut().filter(|_| !is_for_admin).for_each(|health| health.restrict());
+        let mut health = status.summary.map(|summary| summary.health).unwrap_or_default();
+        if !is_for_admin {
+            health.restrict();
+        }
         let brief = |pause: &HostPause| BriefPause { target: pause.target.to_string(), by: pause.by.clone() };
         let pauses = self.pauses.in_force().iter().map(brief).collect();
         BriefStatus {

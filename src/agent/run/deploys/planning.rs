@@ -154,7 +154,7 @@ impl HostPlan {
     /// The plan with the first of these lines: failures, then removals, then the rest.
     pub fn of_lines(mut lines: Vec<PlannedLine>, hostname: &str, lines_max: usize) -> Self {
         lines.sort_by_key(|line| (line.outcome.min(PlannedOutcome::Changes), !line.is_removal));
-        // Without removals, older hosts have to arrive at the same group.
+        // Hosts of 0.4.0 have to arrive at the same group.
         let name = |line: &PlannedLine| without_word(&line.resource, hostname) + if line.is_removal { "-" } else { "" };
         let likeness: BTreeSet<_> = lines.iter().map(|line| (name(line), line.outcome)).collect();
         let (group, changes) = (format!("{:.12}", ContentHash::of(format!("{likeness:?}"))), lines.len());
@@ -294,7 +294,7 @@ impl AgentControlHandler {
         plan.errors
             .iter_mut()
             .chain(plan.lines.iter_mut().map(|line| &mut line.text))
-            .chain(plan.entries.iter_mut().flatten().map(|entry| &mut entry.text))
+            .chain(plan.entries.iter_mut().map(|entry| &mut entry.text))
             .for_each(|text| *text = text.replace(&prefix, ""));
         block_in_place(|| drop(scratch));
         plan.additions = Some(self.additions(&remnants, &assembled.exchange));
@@ -419,7 +419,7 @@ impl AgentControlHandler {
             only_revokes: review.effects.revocations.is_some(),
             gains_access: first_names(review.effects.gains()).into_iter().collect(),
             access: review.effects,
-            entries: Some(entries),
+            entries,
             interrupts: first_names(planned.interrupted(&plan.results).flat_map(|it| self.drainer.maps_of(it))),
             restarts: planned.restarted.is_some(),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)

@@ -245,7 +245,6 @@ async fn ask(
             keyspace.hosts().map(|(host, ..)| host.to_string()).filter(may_be_meant).collect()
         })
     });
-    let why_unsupported = question.why_unsupported();
     let mut answers =
         call_hosts::<FleetAnswer>(node, |host| hosts.contains(host), &FleetRequest::Question(question), wait).await;
     let mut bytes = 0;
@@ -257,9 +256,7 @@ async fn ask(
                 bytes += json_size(&answer);
                 answer
             }
-            Some(Err(failure)) if failure.exit == Exit::Outdated => {
-                FleetAnswer::Refused(why_unsupported.map_or_else(|| failure.to_string(), str::to_owned))
-            }
+            Some(Err(failure)) if failure.exit == Exit::Outdated => FleetAnswer::Refused(failure.to_string()),
             Some(Err(failure)) => FleetAnswer::Silent(failure.to_string()),
             None => FleetAnswer::Silent("the host is not connected to the mesh".to_owned()),
         };

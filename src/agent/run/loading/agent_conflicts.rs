@@ -33,7 +33,7 @@ pub(in crate::run) async fn refuse_conflicts(loaded: &LoadedGraph, settings: &Ru
     let enforced = match answer {
         Ok(enforced) => enforced,
         Err(failure) if failure.exit == Exit::TryAgain => return Err(failure),
-        // No agent runs, or one of an older release.
+        // No agent runs.
         Err(_) => return Ok(()),
     };
     let real = |path: &std::path::Path| path.canonicalize().ok();

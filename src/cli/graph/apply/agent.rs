@@ -39,7 +39,7 @@ struct HandoverRecord<'a> {
     /// The agent's copy.
     site: &'a Path,
     plan: serde_json::Value,
-    /// `None` if `--max-runtime` passed first, or the agent is too old to verify.
+    /// `None` if `--max-runtime` passed first.
     verification: Option<VerificationRecord<'a>>,
 }
 
@@ -69,7 +69,6 @@ impl Handover<'_> {
         })?;
         let offer = SiteOffer { restores: self.restores.map(|version| version.number), ..offer };
         let (mut session, destination) = HandoverSession::open(self.host_dir, &offer, wait)?;
-        consent::check_support(self, &destination)?;
         self.origin.copy_to(&destination).map_err(with_old_site)?;
         let plan = CopyPlan::make(self, &destination, style).map_err(with_old_site)?;
         let terms = consent::agree_on_terms(self, &plan, &destination, style)?;

@@ -10,8 +10,7 @@ pub(in crate::cli) struct ShownFinding {
     pub(super) check: String,
     /// False makes the command fail.
     pub(super) ok: bool,
-    /// `None` from a host with mgmt up to 0.2.0.
-    level: Option<FindingLevel>,
+    level: FindingLevel,
     pub(super) found: String,
     pub(super) remedy: Option<String>,
 }
@@ -49,19 +48,19 @@ impl FindingLevel {
 
 impl From<Finding> for ShownFinding {
     fn from(Finding { check, ok, found, remedy }: Finding) -> Self {
-        Self { check: check.to_owned(), ok, level: Some(FindingLevel::of(ok, remedy.is_some())), found, remedy }
+        Self { check: check.to_owned(), ok, level: FindingLevel::of(ok, remedy.is_some()), found, remedy }
     }
 }
 
 impl ShownFinding {
     /// Something that is worth knowing, and needs no action.
     pub(super) fn note(check: &'static str, found: String) -> Self {
-        Self { level: Some(FindingLevel::Note), ..Finding::good(check, found).into() }
+        Self { level: FindingLevel::Note, ..Finding::good(check, found).into() }
     }
 
     /// The agent's grade, followed by its reasons.
     pub(super) fn of_health(health: &HostHealth) -> Vec<Self> {
-        let graded = |grade, finding: Finding| Self { level: Some(FindingLevel::of_grade(grade)), ..finding.into() };
+        let graded = |grade, finding: Finding| Self { level: FindingLevel::of_grade(grade), ..finding.into() };
         let of_reason = |reason: &HealthReason| match (reason.grade, reason.topic) {
             // A resource that fails is no fault of the agent.
             (HealthGrade::Critical, topic) if topic != HealthTopic::Resources => {
@@ -76,7 +75,7 @@ impl ShownFinding {
     }
 
     pub(super) fn mark(&self) -> &'static str {
-        match self.level.unwrap_or_else(|| FindingLevel::of(self.ok, self.remedy.is_some())) {
+        match self.level {
             FindingLevel::Ok => "ok",
             FindingLevel::Note => "note",
             FindingLevel::Warning => "warn",

@@ -41,15 +41,13 @@ function problemsSection(fleet) {
   const entries = found.slice(0, PROBLEMS_MAX).map(([problem, hosts]) => problemEntry(problem, hosts));
   const rest = entries.splice(PROBLEMS_SHOWN);
   const namesOf = isMeant => fleet.hosts.filter(row => chosen.has(row.host) && isMeant(row)).map(row => [row.host]);
-  const incomplete = namesOf(row => row.more_problems > 0), older = namesOf(row => row.is_older);
+  const incomplete = namesOf(row => row.more_problems > 0);
   return section("problems", "Problems",
     entries.length ? html("ul", { class: "entries" }, entries) : nothing("All hosts below answered, and no resources failed."),
     rest.length > 0 && html("details", {}, html("summary", {}, `${found.length - PROBLEMS_SHOWN} more`),
       html("ul", { class: "entries" }, rest),
       found.length > PROBLEMS_MAX && remark(`Search to find the last ${found.length - PROBLEMS_MAX}.`)),
-    incomplete.length > 0 && html("div", {}, html("small", {}, "Open these hosts to see more problems: "), hostNames(incomplete)),
-    older.length > 0 && html("div", {},
-      html("small", {}, "These hosts run an older mgmt, which reports no times, source lines, warnings or details: "), hostNames(older)));
+    incomplete.length > 0 && html("div", {}, html("small", {}, "Open these hosts to see more problems: "), hostNames(incomplete)));
 }
 
 function waveItem(deploy, wave, title) {

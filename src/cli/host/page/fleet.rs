@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_base::control::health::{HealthGrade, HealthReason, HostHealth};
 use mgmt_base::control::host_report::{HostSummary, PlacedProblem};
-use mgmt_base::control::members::{Member, MemberRole, MemberState, PeerGraph, PeerStatus, ResourceProblem};
+use mgmt_base::control::members::{Member, MemberRole, MemberState, PeerGraph, PeerStatus};
 use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::verdict::{Consumer, Grade, ResourceFacts, health_of_agent, health_of_peer};
 use mgmt_base::wording::without_word;
@@ -69,8 +69,6 @@ pub(super) struct HostRow {
     pub(super) site: Option<String>,
     deployed: Option<u64>,
     last_change: Option<String>,
-    /// Its release sends no summary, so times, places, pauses and warnings are unknown.
-    is_older: bool,
     /// The problems that it has left out of its answer.
     more_problems: u64,
 }
@@ -125,7 +123,7 @@ impl FleetView {
         }
     }
 
-    /// Adds the newest deploy of a site, and the labels of its hosts that are silent or run an older release.
+    /// Adds the newest deploy of a site, and the labels of its hosts that are silent.
     pub(super) fn add_site(&mut self, name: String, snapshot: SiteSnapshot, version: VersionNote) {
         for row in self.hosts.iter_mut().filter(|row| row.labels.is_empty()) {
             row.labels = snapshot.hosts.get(&row.host).map(|host| host.labels.clone()).unwrap_or_default();
@@ -149,46 +147,20 @@ fn mesh_notice(status: &AgentStatus) -> Option<String> {
 }
 
 fn own_peer(status: &AgentStatus, summary: Option<HostSummary>) -> PeerStatus {
-    let with_fault = status.resources.iter().filter(|resource| resource.fault.is_some());
-    let problems = with_fault.map(|resource| ResourceProblem {
-        resource: resource.resource.clone(),
-        standing: resource.standing.clone(),
-        fault: resource.fault.clone(),
-    });
-    let error = status.checks_only.clone().or_else(|| status.graph.error.clone());
     PeerStatus {
         member: Member { host: status.hostname.clone(), state: MemberState::Up, ..Member::default() },
         answered: true,
         version: Some(status.version.clone()),
-        graph: Some(PeerGraph { vertices: status.graph.vertices, error, ..PeerGraph::default() }),
+        graph: Some(PeerGraph { vertices: status.graph.vertices, ..PeerGraph::default() }),
         converged: Some(status.converged),
         counts: status.counts.clone(),
-        resources: problems.collect(),
-        summary: summary.map(|summary| HostSummary { health: Some(health_of_agent(status)), ..summary }),
+        summary: summary.map(|summary| HostSummary { health: health_of_agent(status), ..summary }),
         ..PeerStatus::default()
     }
 }
 
 fn count(peer: &PeerStatus, states: &[VertexState]) -> u64 {
     states.iter().filter_map(|state| peer.counts.get(state.word())).fold(0, |sum, count| sum.saturating_add(*count))
-}
-
-/// The summary of a host. For one of an older release, the parts of it that its status has.
-fn summary_of(peer: &PeerStatus) -> HostSummary {
-    let failing = peer.counts.iter().filter(|(standing, _)| ResourceFacts::of_standing(standing).is_failing());
-    let placed = |ResourceProblem { resource, standing, fault }| PlacedProblem {
-        resource,
-        standing,
-        fault,
-        since: None,
-        at: None,
-    };
-    peer.summary.clone().unwrap_or_else(|| HostSummary {
-        failing: failing.fold(0, |sum, (_, count)| count.saturating_add(sum)),
-        problems: peer.resources.iter().cloned().map(placed).collect(),
-        more_problems: peer.more_resources,
-        ..HostSummary::default()
-    })
 }
 
 fn problem_kind(standing: &str) -> HostState {
@@ -221,7 +193,7 @@ fn host_state(peer: &PeerStatus, summary: &HostSummary, health: &HostHealth) -> 
 }
 
 fn host_row(peer: &PeerStatus, is_member: bool) -> HostRow {
-    let summary = summary_of(peer);
+    let summary = peer.summary.clone().unwrap_or_default();
     let health = health_of_peer(peer);
     let role = match peer.leads {
         _ if !is_member => "",
@@ -243,7 +215,6 @@ fn host_row(peer: &PeerStatus, is_member: bool) -> HostRow {
         site: summary.site,
         deployed: summary.deployed,
         last_change: summary.last_change,
-        is_older: peer.answered && peer.summary.is_none(),
         more_problems: summary.more_problems,
     }
 }
@@ -267,7 +238,7 @@ fn problems_of(peer: &PeerStatus) -> Vec<ProblemGroup> {
         let since = peer.member.last_seen.clone().filter(|_| peer.member.state != MemberState::Up);
         return vec![ProblemGroup { since, ..group(HostState::Silent, String::new(), text.to_owned()) }];
     }
-    let summary = summary_of(peer);
+    let summary = peer.summary.clone().unwrap_or_default();
     let of_reason = |reason: &HealthReason| {
         let kind = if reason.grade == HealthGrade::Critical { HostState::Refusing } else { HostState::Warning };
         group(kind, String::new(), reason.text.clone())
@@ -333,23 +304,28 @@ mod tests {
 
     #[test]
     fn only_a_host_that_is_known_to_be_right_is_ok() {
+        let graded = |grade: &str| json!({"health": {"grade": grade}});
+        let with_reason =
+            |grade: &str| json!({"health": {"grade": grade, "reasons": [{"grade": grade, "topic": "graph"}]}});
+        let waiting = json!({"health": {"grade": "warning"}, "problems": [{"standing": "waiting"}]});
         let cases = [
             (json!({"answered": false, "state": "up"}), HostState::Silent),
-            (json!({"counts": {"clean": 1}, "graph": {"error": "line 3"}}), HostState::Refusing),
-            (json!({"counts": {"clean": 1}, "summary": {"refusal": "damaged pauses"}}), HostState::Refusing),
-            (json!({"counts": {"held": 1, "paused": 1}}), HostState::Failing),
-            (json!({"counts": {"busy": 1}, "summary": {"health": {"grade": "critical"}}}), HostState::Failing),
-            (json!({"counts": {"waiting": 1}, "resources": [{"standing": "waiting"}]}), HostState::Waiting),
-            (json!({"counts": {"clean": 1}, "summary": {"warnings": 1}}), HostState::Warning),
-            (json!({"counts": {"paused": 1}}), HostState::Paused),
-            (json!({"counts": {"would change": 1}}), HostState::WouldChange),
+            (json!({"counts": {"clean": 1}, "summary": with_reason("critical")}), HostState::Refusing),
+            (json!({"counts": {"clean": 1}, "version": "0.3.0"}), HostState::Refusing),
+            (json!({"counts": {"busy": 1}, "summary": graded("critical")}), HostState::Failing),
+            (json!({"counts": {"waiting": 1}, "summary": waiting}), HostState::Waiting),
+            (json!({"counts": {"clean": 1}, "summary": with_reason("warning")}), HostState::Warning),
+            (json!({"counts": {"clean": 1}, "summary": null}), HostState::Warning),
+            (json!({"counts": {"paused": 1}, "summary": graded("warning")}), HostState::Paused),
+            (json!({"counts": {"would change": 1}, "summary": graded("warning")}), HostState::WouldChange),
             (json!({"counts": {"clean": 1, "a newer state": 1}, "converged": true}), HostState::Working),
             (json!({"converged": false}), HostState::Working),
-            (json!({"counts": {"clean": 1, "changed": 1}}), HostState::Ok),
+            (json!({"counts": {"clean": 1, "changed": 1}, "version": "0.4.0"}), HostState::Ok),
         ];
         for (mut peer, state) in cases {
             peer["host"] = "a".into();
             peer.as_object_mut().unwrap().entry("answered").or_insert(true.into());
+            peer.as_object_mut().unwrap().entry("summary").or_insert_with(|| graded("ok"));
             assert_eq!(view(&json!([peer])).hosts[0].state, state, "{peer}");
         }
     }
@@ -363,7 +339,7 @@ mod tests {
             json!({"host": host, "answered": true, "summary": {"failing": 1, "problems": [problem]}})
         };
         let view = view(&json!([
-            {"host": "a", "answered": true, "counts": {"failed": 1}, "resources": [problem("cannot reach db")]},
+            peer("a", "cannot reach db", "7"),
             peer("b", "cannot reach db", "3"),
             peer("db", "cannot reach db", "2"),
             peer("c", "no /srv/c", "5"),
@@ -382,7 +358,6 @@ mod tests {
             ["e"] e is full Some("6") Some("graph.yaml:3")
         "#]]
         .assert_eq(&view.problems.iter().map(line).collect::<String>());
-        let older: Vec<_> = view.hosts.iter().filter(|row| row.is_older).map(|row| &row.host).collect();
-        assert_eq!((older, view.hosts[6].failed), (vec![&"a".to_owned()], None));
+        assert_eq!(view.hosts[6].failed, None);
     }
 }

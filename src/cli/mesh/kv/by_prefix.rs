@@ -133,10 +133,7 @@ impl KeyRestore {
         for keys in std::mem::take(&mut self.batches) {
             let (count, request) = (keys.len(), MeshControlRequest::PutUnchanged { keys, limit_ms });
             agent.connect().and_then(|agent| agent.request_mesh::<()>(request)).map_err(|failure| {
-                let remedy = match failure.exit {
-                    Exit::Unavailable => "If the agent runs an older mgmt, upgrade it. Then run the command again",
-                    _ => "Run the command again to restore the rest",
-                };
+                let remedy = "Run the command again to restore the rest";
                 failure.with_context(format!("the restore stopped after {written} of {all}")).with_hint(remedy)
             })?;
             written += count;

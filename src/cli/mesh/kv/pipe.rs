@@ -43,7 +43,7 @@ fn agent_stopped() -> Failure {
     Failure::new(Exit::Unavailable, "the agent has stopped")
 }
 
-/// Passes standard input and output to the agent. After a failure they are unused. An older agent closes the connection.
+/// Passes standard input and output to the agent. That fails unless both are pipes, and leaves them unused.
 fn pass_pipes(agent: &AgentReach) -> Result<ControlStream, Failure> {
     let failed = |error: std::io::Error| Failure::new(Exit::Unavailable, error.to_string());
     let ends = PipeEnds::of_this_process().map_err(failed)?;

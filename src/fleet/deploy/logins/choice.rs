@@ -35,7 +35,7 @@ impl KnownLogins {
         let (remote, site, via) = (session.link.0.remote(), &session.known.site.name, &session.operator.via);
         Ok(Self {
             mesh: if KnownMesh::sites()?.contains(site) { KnownMesh::load(site)? } else { None },
-            entry: remote.map(RelayedAgent::login_check).transpose()?.flatten(),
+            entry: remote.map(RelayedAgent::login_check).transpose()?,
             password: remote.map_or_else(|| SudoPassword::new(via.sudo_password_file.clone()), RelayedAgent::password),
         })
     }
@@ -78,17 +78,10 @@ impl LoginPlan {
         let canary = manifest.canary.as_ref();
         let entry = logins.entry_host();
         let mut hosts: Vec<_> = plan.hosts.iter().filter(|(_, plan)| plan.changes > 0).collect();
-        // The last two are the order of the leader, so that an older one mostly begins with the same host.
+        // The last two are the order of the leader.
         hosts.sort_by_key(|(name, plan)| {
             let is_master = session.snapshot.hosts.get(*name).is_some_and(|host| host.is_master);
-            (
-                Some(*name) != canary,
-                Some(*name) != entry,
-                !plan.awaits_login,
-                plan.lacks_secret.is_some(),
-                is_master,
-                *name,
-            )
+            (Some(*name) != canary, Some(*name) != entry, plan.lacks_secret.is_some(), is_master, *name)
         });
         let (mut chosen, mut groups, mut keys) = (Self::default(), BTreeSet::new(), BTreeMap::<_, Vec<String>>::new());
         // Hosts with other labels change the same files, but may get other contents.
@@ -153,20 +146,16 @@ impl LoginPlan {
         self.candidates.iter().filter_map(|(group, hosts)| Some((group.clone(), hosts.first()?.clone()))).collect()
     }
 
-    pub(in crate::deploy) fn lines(&self, plan: &FleetPlan) -> Vec<String> {
-        let (awaiting, older): (Vec<_>, Vec<_>) = self.tested.iter().partition(|host| plan.hosts[*host].awaits_login);
-        let tested = [
-            (awaiting, "a host rolls back if the test fails"),
-            (older, "an older mgmt does not wait for the test, and rolls back only if the soak is long enough"),
-        ];
+    pub(in crate::deploy) fn lines(&self) -> Vec<String> {
         let mut untested = BTreeMap::<_, Vec<_>>::new();
         self.untested.iter().for_each(|(host, why)| untested.entry(why).or_default().push(host));
-        let tested = tested.into_iter().filter(|(hosts, _)| !hosts.is_empty());
-        let tested = tested.map(|(hosts, then)| format!("SSH login will be tested on {}: {then}", some_of(hosts)));
+        let tested = (!self.tested.is_empty()).then(|| {
+            format!("SSH login will be tested on {}: a host rolls back if the test fails", some_of(&self.tested))
+        });
         let untested = untested.into_iter().map(|(why, hosts)| {
             let title = if hosts.iter().any(|host| self.at_risk.contains(*host)) { "warning: " } else { "" };
             format!("{title}SSH login will not be tested on {}: {why}", some_of(hosts))
         });
-        tested.chain(untested).collect()
+        tested.into_iter().chain(untested).collect()
     }
 }

@@ -14,7 +14,6 @@ use mgmt_base::control::ControlRequest;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
-use mgmt_host::shell::quoted;
 use tokio::time::Instant;
 
 use crate::login::check::{LoginCheck, LoginGoal};
@@ -28,14 +27,6 @@ const DOUBTFUL_AFTER: Duration = Duration::from_secs(2);
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(180);
 /// The logins after the first one. Two are the rule; the others replace lost sessions.
 const LOGINS_MAX: u32 = 5;
-
-/// What the command tells a running tester.
-#[derive(Default)]
-pub(super) struct TesterFlags {
-    pub(super) leaves: AtomicBool,
-    /// By the report of the host.
-    pub(super) has_settled: AtomicBool,
-}
 
 pub(super) enum LoginOutcome {
     /// Nothing is left to do.
@@ -62,7 +53,8 @@ pub(super) struct LoginTester {
     version: (u64, ContentHash),
     soak: Duration,
     check: LoginCheck,
-    flags: Arc<TesterFlags>,
+    /// Set when the command ends.
+    leaves: Arc<AtomicBool>,
     session: Option<Login>,
     signal: LoginSignal,
     /// Whether a login has worked after the change.
@@ -84,25 +76,19 @@ impl LoginTester {
             version: (manifest.number, manifest.hash()),
             soak: manifest.policy.soak(),
             check,
-            flags: Arc::default(),
+            leaves: Arc::default(),
             session: None,
             signal: LoginSignal::Waits,
             has_worked: false,
         };
-        match tester.open_session(login).and_then(|()| tester.send(LoginSignal::Waits)) {
-            Ok(_) => Ok(tester),
-            Err(Failure { exit: Exit::Outdated, .. }) => Ok(Self { session: None, ..tester }),
-            Err(failure) => Err(failure),
-        }
+        tester.open_session(login)?;
+        tester.send(LoginSignal::Waits)?;
+        Ok(tester)
     }
 
-    pub(super) fn flags(&self) -> Arc<TesterFlags> {
-        Arc::clone(&self.flags)
-    }
-
-    /// False for an older host.
-    pub(super) const fn is_awaited(&self) -> bool {
-        self.session.is_some()
+    /// The flag with which the command ends the test.
+    pub(super) fn leave_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.leaves)
     }
 
     fn request(&self, signal: LoginSignal) -> String {
@@ -115,12 +101,10 @@ impl LoginTester {
         to_json(ControlRequest::Fleet { question }).to_string()
     }
 
-    /// The relay tells the agent of a command that was killed. That of 0.2.0 does not, so the shell says it too.
+    /// The relay tells the agent of a command that was killed.
     fn open_session(&mut self, mut login: Login) -> Result<(), Failure> {
         if self.check.goal == LoginGoal::RootShell {
-            let (relay, closed) = ("mgmt deploy relay", self.request(LoginSignal::Closed));
-            let closing = format!("echo {} | {relay} >/dev/null 2>&1", quoted(&closed));
-            login.run(&format!("PATH=$PATH:/usr/local/bin; echo {MARKER}; {relay}; {closing}; exit"))?;
+            login.run(&format!("PATH=$PATH:/usr/local/bin; echo {MARKER}; mgmt deploy relay; exit"))?;
         }
         self.session = Some(login);
         Ok(())
@@ -138,13 +122,10 @@ impl LoginTester {
     /// Returns false if the command ends.
     fn rest(&self) -> bool {
         std::thread::sleep(SIGNAL_INTERVAL);
-        !self.flags.leaves.load(Ordering::Relaxed)
+        !self.leaves.load(Ordering::Relaxed)
     }
 
     pub(super) fn run(mut self) -> LoginOutcome {
-        if !self.is_awaited() {
-            return self.run_unawaited();
-        }
         let (mut phase, mut attempt, mut logins) = (VerificationPhase::Unsettled, None, 0);
         while self.rest() {
             attempt = attempt.filter(|attempt| self.follow(attempt));
@@ -174,19 +155,6 @@ impl LoginTester {
         // Without this signal, the host notices the end of the session.
         self.send(LoginSignal::Leaves).ok();
         LoginOutcome::Ended(None)
-    }
-
-    /// The result has to come while the version can still be taken back.
-    fn run_unawaited(&self) -> LoginOutcome {
-        while !self.flags.has_settled.load(Ordering::Relaxed) {
-            if !self.rest() {
-                return LoginOutcome::Ended(None);
-            }
-        }
-        match self.check.run(Some(RATE_LIMIT_WINDOW.min(self.soak / 2)), |_| ()) {
-            Ok(_) => LoginOutcome::Ended(Some(LoginState::Works)),
-            Err(failure) => LoginOutcome::Untold(failure.to_string()),
-        }
     }
 
     fn log_in(&self, phase: VerificationPhase) -> Attempt {

@@ -121,7 +121,7 @@ fn outcome(
     }
 }
 
-/// What a host is doing, and after what time that is worth a permanent line. Older hosts do not report their waits.
+/// What a host is doing, and after what time that is worth a permanent line.
 fn activity(host: &SiteHost, rollout: &Rollout) -> Option<(HostEvent, Duration)> {
     let offer = host.report.offer_of(rollout.number);
     let has_permit = host.permit.as_ref().is_some_and(|permit| permit.number == rollout.number && permit.is_open);

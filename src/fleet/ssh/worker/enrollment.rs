@@ -100,26 +100,22 @@ pub(super) fn enroll(host_dir: &HostDir, enrollment: &Enrollment) -> Result<Surv
 }
 
 fn become_member(host_dir: &HostDir, enrollment: &Enrollment, program: &str, before: &Survey) -> Result<(), Failure> {
-    let is_current = is_this_program(program);
     let name = (before.name != before.machine_name).then(|| format!("hostname: '{}'\n", before.name));
-    // An older program knows neither this setting, nor `join --listen`.
-    let address = enrollment.address.filter(|address| is_current && Some(address) != before.addresses.first());
+    let address = enrollment.address.filter(|address| Some(address) != before.addresses.first());
     let settings: String = name.into_iter().chain(address.map(|address| format!("address: '{address}'\n"))).collect();
     write_settings(&settings).map_err(|error| Failure::path("write", Path::new(SETTINGS), &error))?;
     // After the settings: on a clone, they had the original's name until now.
     host_name::bind_to_machine(&host_dir.prefix, &host_dir.hostname)
         .map_err(|error| Failure::path("write to", &host_dir.prefix, &error))?;
     let listen = enrollment.address.map(|address| format!("--listen={}", SocketAddr::new(address, DEFAULT_PORT)));
-    let (words, input, listen) = match &enrollment.membership {
+    let (words, input) = match &enrollment.membership {
         Membership::Keep => return Ok(()),
         Membership::Found { labels } => {
             DeployDirectory::new(&host_dir.path()).give_labels(labels.clone())?;
             // Its first token is not used.
-            ("cluster init --role=agent --uses=1 --ttl=1".to_owned(), "", listen)
+            ("cluster init --role=agent --uses=1 --ttl=1".to_owned(), "")
         }
-        Membership::Join { seeds, token } => {
-            (format!("join - --seeds={}", seeds.join(",")), &**token, listen.filter(|_| is_current))
-        }
+        Membership::Join { seeds, token } => (format!("join - --seeds={}", seeds.join(",")), &**token),
     };
     let words: Vec<_> = words.split(' ').chain(listen.as_deref()).chain(["--hostname", &host_dir.hostname]).collect();
     run(program, &words, input)

@@ -196,7 +196,7 @@ fn describe(planned: LocalPlan, hostname: &str, warnings: Vec<String>) -> SitePl
         }));
     }
     let pending = lines.iter().map(|line| line.resource.clone()).collect();
-    let entries = Some(planned.plan.entries(&planned.graph, |_, _| Disclosure::Diff));
+    let entries = planned.plan.entries(&planned.graph, |_, _| Disclosure::Diff);
     SitePlan {
         replaces: None,
         pending,

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
-use mgmt_agent::deploy::signed::manifest::parse_program_version;
 use mgmt_agent::service::program::RUNNING_PROGRAM;
 use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, SETUP_PROGRAM, UNIT_MARK, is_enabled};
 use mgmt_agent::service_view::ServiceView;
@@ -13,6 +13,7 @@ use mgmt_base::control::status::AgentStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_base::host_name;
+use mgmt_base::release::parse_program_version;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile, PeerIdentity};
 use mgmt_host::system::files::paths_in;
@@ -87,6 +88,12 @@ pub(super) fn is_this_program(path: impl AsRef<Path>) -> bool {
         && std::fs::read(own).ok().zip(std::fs::read(other).ok()).is_some_and(|(own, other)| own == other)
 }
 
+/// `None` if the program does not run. Starting its service then fails with the reason.
+fn version_of(program: &str) -> Option<String> {
+    let output = Command::new(program).arg("--version").output().ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).strip_prefix("mgmt ")?.split_whitespace().next()?.to_owned())
+}
+
 pub(super) fn agent_status(host_dir: &HostDir) -> Option<AgentStatus> {
     let args = host_dir.to_args();
     connect_to_agent(&args).and_then(|agent| agent.local_status()).ok()
@@ -102,10 +109,11 @@ pub(super) fn survey(host_dir: &HostDir) -> Result<Survey, Failure> {
     let mut addresses: Vec<_> = facts.addresses.values().flatten().copied().filter(is_reachable).collect();
     addresses.sort_by_key(|address| (Some(*address) != facts.address, address.is_ipv6()));
     let installed = installed_program();
-    let service = installed.clone().ok().flatten().map(|(program, is_packaged)| InstalledService {
-        is_enabled: is_enabled(),
-        is_packaged,
-        is_current: is_this_program(agent.as_ref().map_or(program.into(), |agent| format!("/proc/{}/exe", agent.pid))),
+    let service = installed.clone().ok().flatten().map(|(program, is_packaged)| {
+        let is_current =
+            is_this_program(agent.as_ref().map_or(program.into(), |agent| format!("/proc/{}/exe", agent.pid)));
+        let stopped_version = if is_current || agent.is_some() { None } else { version_of(program) };
+        InstalledService { is_enabled: is_enabled(), is_packaged, is_current, stopped_version }
     });
     let is_newer = |agent: &AgentStatus| {
         parse_program_version(&agent.version) > parse_program_version(env!("CARGO_PKG_VERSION"))

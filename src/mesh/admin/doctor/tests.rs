@@ -14,9 +14,9 @@ fn answered(cluster: u128, ca_hash: [u8; 32], unix_ms: u64, expires_s: u64) -> C
         peer: HexId(2),
         host: "b".to_owned(),
         unix_ms,
-        version: "0.1.0".to_owned(),
+        version: "0.4.0".to_owned(),
         level_min: 0,
-        level_max: 1,
+        level_max: 6,
     };
     let chain = vec![[9; 32], ca_hash];
     ConnectionResult::Answered {
@@ -67,23 +67,23 @@ fn every_problem_has_a_finding_with_a_remedy() {
         impossible
           BAD network: cannot send to 192.0.2.1:6468: no route -> check the routes of this host: ip route
         good
-          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.4.0
           ok authority: b and this host trust the same CA
           ok clock: the clocks differ by 0.5 s
         other cluster
-          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.4.0
           BAD authority: b is in cluster 00000000000000000000000000000008, but this host belongs to cluster 00000000000000000000000000000007: clusters cannot merge -> move one host to the other mesh (see mgmt join --help), or use a host other than b
           ok clock: the clocks differ by 0.0 s
         other authority
-          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.4.0
           BAD authority: b claims to be in the same cluster, but this host does not trust its CA -> create a new token there and join again; if the CA was not rotated, the host may be an impostor
           ok clock: the clocks differ by 0.0 s
         clock ahead
-          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.4.0
           ok authority: b and this host trust the same CA
           BAD clock: the clock of b is 600 s ahead of this host's -> use NTP on both hosts: timedatectl set-ntp true; tokens and certificates need accurate clocks
         expired
-          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.1.0
+          ok network: 192.0.2.1:6468 answered in 2 ms: b with mgmt 0.4.0
           ok authority: b and this host trust the same CA
           ok clock: the clocks differ by 0.0 s
           BAD certificate: the certificate of b expired 3 days ago -> run mgmt doctor on that host; if this host's clock is wrong, correct the clock
@@ -119,4 +119,14 @@ async fn a_probe_makes_three_attempts_in_its_first_100_ms() {
     tokio::time::timeout(Duration::from_millis(100), probe).await.unwrap_err();
     let silent = silent.into_std().unwrap();
     assert_eq!(std::iter::from_fn(|| silent.recv(&mut [0; PROBE_BYTES]).ok()).count(), 3);
+}
+
+#[test]
+fn a_host_of_an_unsupported_release_is_an_error() {
+    let mut result = answered(1, OWN_CA, 0, u64::MAX);
+    let ConnectionResult::Answered { who, .. } = &mut result else { unreachable!("it has answered") };
+    who.version = "0.3.0".to_owned();
+    let findings = diagnose("192.0.2.1:6468".parse().unwrap(), &result, &TrustedCluster::default());
+    let finding = findings.iter().find(|finding| finding.check == "version").unwrap();
+    assert_eq!((finding.ok, &*finding.found), (false, "b runs mgmt 0.3.0: upgrade it to 0.4.0 first"));
 }

@@ -45,11 +45,12 @@ pub(super) async fn hold(
 ) -> io::Result<()> {
     let wanted = LockName::parse(name);
     let count = wanted.count.unwrap_or(count);
-    let mut lock = match node.client.lock_all(&wanted.spellings(count), ttl_s, wait, connection.disconnected()).await {
-        Ok(lock) => lock,
-        Err(LockError::Withdrawn) => return Ok(()),
-        Err(error) => return connection.reply(Err(lock_failure(node, wanted, count, error))).await,
-    };
+    let mut lock =
+        match node.client.lock_all(&[(wanted.name.to_owned(), count)], ttl_s, wait, connection.disconnected()).await {
+            Ok(lock) => lock,
+            Err(LockError::Withdrawn) => return Ok(()),
+            Err(error) => return connection.reply(Err(lock_failure(node, wanted, count, error))).await,
+        };
     // It counts until the release, or the lock would outlast a handover by its lease.
     let command = commands.admit(wanted.name);
     let fence = lock.fence().0;
@@ -98,7 +99,7 @@ fn lock_failure(node: &Node, lock: LockName<'_>, count: u32, error: LockError) -
     match (error, record.filter(|record| record.count != count)) {
         (LockError::Name(InvalidKey::InvalidForm(_)), _) => Failure::new(Exit::Usage, "a lock needs a name"),
         (LockError::Name(error), _) => Failure::new(Exit::Usage, error),
-        // A holder of 0.1.0 may have another spelling with another count.
+        // The holder with the other count may have left, or may not have reached this host's state yet.
         (LockError::Held, _) | (OTHER_COUNT, None) => {
             let holders = hosts(&node.store.read(|keyspace| lock.holders(keyspace))).join(", ");
             let holders = if holders.is_empty() { holders } else { format!(" on {holders}") };

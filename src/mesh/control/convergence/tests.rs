@@ -7,7 +7,7 @@ use crate::messages::peer_query::ConvergenceReport;
 
 fn quiet(quiet_ms: u64) -> ConvergenceReport {
     ConvergenceReport {
-        following: None,
+        following: false,
         converged: true,
         quiet_ms: Some(quiet_ms),
         settled: 9,

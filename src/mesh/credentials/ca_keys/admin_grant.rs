@@ -2,7 +2,6 @@
 
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
-use mgmt_store::model::limits::LEVEL_SHARES;
 use mgmt_store::model::record::TokenRecord;
 use mgmt_store::{CommandBody, HostName, Keyspace, PeerRole};
 
@@ -34,11 +33,6 @@ impl CaKeyManager {
         let missing = (masters.len() / 2 + 1).saturating_sub(masters.len() - others.len());
         if missing > 0 {
             return Ok(CaResponse::Approved { missing, others });
-        }
-        if self.store.read(Keyspace::feature_level) < LEVEL_SHARES {
-            return Err(
-                "this needs feature level 2: upgrade all hosts, or see `mgmt cluster recover --help`".to_owned()
-            );
         }
         self.approvals.lock().clear();
         let token = TokenRecord {

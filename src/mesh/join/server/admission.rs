@@ -1,9 +1,8 @@
 //! Decides which hosts are admitted, from the request and the store. No clock, disk or network.
 
-use mgmt_consensus::limits::RAFT_MEMBERS_MAX;
+use mgmt_base::release::OutdatedHost;
 use mgmt_consensus::pki::{Certificate, CertificateClaims, DAY_S, GRACE_DAYS, key_hash};
 use mgmt_consensus::{ClusterId, PeerId};
-use mgmt_store::model::limits::LEVEL_ATTACHED;
 use mgmt_store::model::outcome::{Clash, Quota};
 use mgmt_store::model::record::{FeatureLevels, TokenRecord};
 use mgmt_store::{CommandError, HostName, Keyspace, PeerRole, StoreCallError};
@@ -42,15 +41,10 @@ pub enum AdmissionDecision {
         host: HostName,
         /// The role that the token grants.
         role: PeerRole,
-        /// Whether the token may take over a name.
-        replace: bool,
-        /// How often the token was used before; `None` if it was already used for this request.
-        used: Option<u32>,
     },
 }
 
 /// Decides on a join request. `keying_material` belongs to its connection.
-/// `token_is_used` means that the token was already used for exactly this request.
 ///
 /// # Errors
 /// The reason why the host is rejected.
@@ -60,7 +54,6 @@ pub fn decide_admission(
     request: &JoinRequest,
     signed: &SignedRequest,
     keying_material: &[u8; 32],
-    token_is_used: bool,
 ) -> Result<AdmissionDecision, JoinRejection> {
     check_cluster(cluster, ClusterId::from(request.cluster), "the token is for")?;
     let host = HostName::parse(&request.host).map_err(|error| (RejectionKind::Malformed, error.to_string()))?;
@@ -80,8 +73,8 @@ pub fn decide_admission(
         return Err((RejectionKind::Signature, why));
     }
     // From here on the host has proved that it knows the secret, so the answers may tell more.
-    let usable = check_token((&id, &token), &host, facts, keyspace.now_ms(), token_is_used);
-    let (role, replace, used) = (token.role, token.replace, (!token_is_used).then_some(token.used));
+    let usable = check_token((&id, &token), &host, facts, keyspace.now_ms());
+    let (role, replace) = (token.role, token.replace);
     let peer = PeerId::from(request.peer);
     match keyspace.peer(&host).filter(|member| member.peer == peer) {
         Some(member) if member.key_hash != key_hash(&request.public_key.0) => {
@@ -90,7 +83,7 @@ pub fn decide_admission(
             return Err((RejectionKind::HostTaken, why));
         }
         Some(member) if role > member.role => {
-            return usable.map(|()| AdmissionDecision::Admit { host, role, replace, used });
+            return usable.map(|()| AdmissionDecision::Admit { host, role });
         }
         // It may be a clone, and then needs a key of its own. The mesh would end with the log of its only master.
         Some(_) if request.probe_level.is_some() && replace && usable.is_ok() && facts.masters != [peer] => {}
@@ -105,21 +98,25 @@ pub fn decide_admission(
         }
         None => usable?,
     }
-    let check_level = |kind, levels: FeatureLevels| match keyspace.feature_level() {
-        level if levels.includes(level) => Ok(()),
-        level => Err((kind, versions::level_rejection_message(host.as_str(), level, levels))),
+    let check_level = |kind, levels: FeatureLevels| {
+        let outdated = versions::version_by_levels(levels).and_then(|it| OutdatedHost::parse(host.as_str(), it));
+        match (outdated, keyspace.feature_level()) {
+            (Some(outdated), _) => Err((kind, outdated.to_string())),
+            (None, level) if levels.includes(level) => Ok(()),
+            (None, level) => Err((kind, versions::level_rejection_message(host.as_str(), level, levels))),
+        }
     };
     if let Some(max) = request.probe_level {
         check_level(RejectionKind::ProbeLevel, FeatureLevels { min: 0, max })?;
-        check_place(keyspace, facts, &host, &token)?;
+        check_place(keyspace, &host, &token)?;
     }
     // The doctor and `mgmt join` test a token with this level, which must not use it up.
     if request.level_min == u32::MAX {
         return Err((RejectionKind::Level, format!("{host} only tested its token, which is valid")));
     }
     check_level(RejectionKind::Level, supported_levels(request))?;
-    check_place(keyspace, facts, &host, &token)?;
-    Ok(AdmissionDecision::Admit { host, role, replace, used })
+    check_place(keyspace, &host, &token)?;
+    Ok(AdmissionDecision::Admit { host, role })
 }
 
 /// Checks that this host may use the token now.
@@ -128,7 +125,6 @@ fn check_token(
     host: &HostName,
     facts: &JoinServerFacts,
     store_ms: u64,
-    token_is_used: bool,
 ) -> Result<(), JoinRejection> {
     if let Some(only_host) = token.host.as_ref().filter(|only_host| *only_host != host) {
         let why = format!(
@@ -147,35 +143,24 @@ fn check_token(
     if store_ms.max(facts.unix_ms) >= token.expires_ms {
         return Err((RejectionKind::Expired, expired_message(id)));
     }
-    if !token_is_used && token.uses.is_some_and(|uses| token.used >= uses) {
+    if token.uses.is_some_and(|uses| token.used >= uses) {
         let why = format!("token {id} has no uses left: create a new token with `mgmt token create` on an admin");
         return Err((RejectionKind::UsedUp, why));
     }
     Ok(())
 }
 
-/// Checks that the name is available, and that the mesh has room.
-fn check_place(
-    keyspace: &Keyspace,
-    facts: &JoinServerFacts,
-    host: &HostName,
-    token: &TokenRecord,
-) -> Result<(), JoinRejection> {
-    let others = || keyspace.peers().filter(|(name, _)| name != host).map(|(_, other)| other);
-    if keyspace.peer(host).is_some() {
-        if !token.replace {
-            return Err((RejectionKind::HostTaken, name_taken_message(host)));
-        }
-        if token.role < PeerRole::Admin && others().all(|other| other.role < PeerRole::Admin) {
-            return Err((RejectionKind::HostTaken, last_admin_message(host)));
-        }
+/// Checks that the name is available.
+fn check_place(keyspace: &Keyspace, host: &HostName, token: &TokenRecord) -> Result<(), JoinRejection> {
+    if keyspace.peer(host).is_none() {
+        return Ok(());
     }
-    if keyspace.feature_level() < LEVEL_ATTACHED
-        && others().filter(|other| facts.members.contains(&other.peer)).count() >= RAFT_MEMBERS_MAX
-    {
-        let why =
-            "this mesh cannot accept more hosts until all of its hosts are upgraded; the token stays valid".to_owned();
-        return Err((RejectionKind::Other, why));
+    if !token.replace {
+        return Err((RejectionKind::HostTaken, name_taken_message(host)));
+    }
+    let has_other_admin = keyspace.peers().any(|(name, other)| name != *host && other.role >= PeerRole::Admin);
+    if token.role < PeerRole::Admin && !has_other_admin {
+        return Err((RejectionKind::HostTaken, last_admin_message(host)));
     }
     Ok(())
 }
@@ -263,14 +248,8 @@ pub(super) fn rejection_reply(error: StoreCallError, request: &JoinRequest) -> J
         (CommandError::Conflict(Clash::HostTaken), Ok(host)) => (RejectionKind::HostTaken, name_taken_message(&host)),
         (CommandError::Conflict(Clash::PeerTaken), Ok(host)) => (RejectionKind::HostTaken, other_name_message(&host)),
         (CommandError::Conflict(Clash::LastAdmin), Ok(host)) => (RejectionKind::HostTaken, last_admin_message(&host)),
-        // The level rose after the decision. The next attempt is checked against the new one.
-        (CommandError::Conflict(Clash::FeatureLevel), _) => {
-            (RejectionKind::TryAgain, "the feature level of this mesh has just changed: try again".to_owned())
-        }
-        (CommandError::NotAllowed(_), _) => (
-            RejectionKind::TryAgain,
-            "this member cannot grant that role before all hosts are upgraded: use an admin as the seed".to_owned(),
-        ),
+        // The level rose after the decision, or it has yet to rise after an upgrade.
+        (CommandError::Conflict(Clash::FeatureLevel), _) => (RejectionKind::TryAgain, refusal.to_string()),
         (CommandError::QuotaExceeded(Quota::Peers), _) => {
             (RejectionKind::Other, "this mesh is full: remove hosts with `mgmt cluster remove`".to_owned())
         }

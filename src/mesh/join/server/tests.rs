@@ -15,6 +15,7 @@ use mgmt_store::model::record::FeatureLevels;
 use super::*;
 use crate::credentials::member_credentials;
 use crate::join::client::{self, JoinError, JoinResult, PreauthClient};
+use crate::members::versions::SUPPORTED_LEVELS;
 use crate::messages::HexBytes;
 use crate::replica::single_host::SingleHostLog;
 use crate::state_dir::MeshStateDir;
@@ -23,7 +24,6 @@ const CLUSTER: ClusterId = ClusterId(0xc1);
 const BOOTSTRAP_HOST: PeerId = PeerId(0xf0);
 const NOW_S: u64 = 1_800_000_000;
 const SEED: &str = "10.0.0.1:6468";
-const LEVELS: FeatureLevels = FeatureLevels { min: 0, max: 1 };
 
 /// A mesh of one member with its join server.
 struct TestMesh {
@@ -73,11 +73,12 @@ impl TestMesh {
             role: PeerRole::Admin,
             addresses: vec![SEED.into()],
             zone: Vec::new(),
-            versions: LEVELS,
+            versions: SUPPORTED_LEVELS,
             key_hash: [1; 32],
             admitted: Revision(0),
         };
         mesh.call(CommandBody::PeerAdmit { host, peer: bootstrap_host, replace: false }).await;
+        mesh.call(CommandBody::FeatureLevel { level: SUPPORTED_LEVELS.max }).await;
         mesh
     }
 
@@ -184,7 +185,7 @@ fn join_request(token: &JoinToken, host: &str, peer: u128, key: &KeyPair) -> Joi
         replace: true,
         zone: Vec::new(),
         level_min: 0,
-        level_max: 1,
+        level_max: SUPPORTED_LEVELS.max,
         admission: None,
         unix_ms: None,
         probe_level: None,
@@ -230,23 +231,6 @@ async fn a_lost_answer_does_not_use_the_token_twice() {
     assert_eq!(mesh.uses(&token), 1);
     // Later as well, when the token has expired: it is the same peer with the same key.
     advance(Duration::from_secs(100_000)).await;
-    mesh.join(&token, "web1", 7, &key).await.unwrap();
-    assert_eq!(mesh.uses(&token), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_interrupted_admission_can_only_be_completed_by_the_same_host() {
-    let (mesh, key) = (TestMesh::new().await, KeyPair::generate().unwrap());
-    let token = mesh.token(|_| {}).await;
-    let request = join_request(&token, "web1", 7, &key);
-    mesh.call(CommandBody::TokenConsume {
-        id: token.id.as_str().into(),
-        host: HostName::parse("web1").unwrap(),
-        used: 0,
-    })
-    .await;
-    mesh.server.record_token_use(&request);
-    assert!(mesh.refusal(&token, "web1", 8).await.contains("has no uses left"));
     mesh.join(&token, "web1", 7, &key).await.unwrap();
     assert_eq!(mesh.uses(&token), 1);
 }
@@ -552,18 +536,13 @@ async fn credentials_of_an_untrusted_ca_are_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_mesh_of_an_older_version_uses_up_no_token() {
+async fn a_host_without_the_last_feature_level_is_told_to_upgrade_and_uses_no_token() {
     let (mesh, key) = (TestMesh::new().await, KeyPair::generate().unwrap());
-    let token = mesh.token(|token| token.uses = Some(40)).await;
-    for number in 2..=32 {
-        mesh.join(&token, &format!("web{number}"), 100 + number, &key).await.unwrap();
-    }
-    assert!(
-        mesh.refusal(&token, "web33", 133)
-            .await
-            .contains("cannot accept more hosts until all of its hosts are upgraded")
-    );
-    assert_eq!(mesh.uses(&token), 31);
-    let replacement = mesh.token(|token| token.replace = true).await;
-    mesh.join(&replacement, "web2", 134, &key).await.unwrap();
+    let token = mesh.token(|_| {}).await;
+    let host = OwnHost { versions: FeatureLevels { min: 0, max: 5 }, ..joining_host("web3", 7) };
+    let (seeds, timeout) = ([SEED.parse().unwrap()], Duration::from_millis(200));
+    let error = client::join(&mesh, &seeds, &token, (&host, &key), timeout).await.unwrap_err();
+    assert_matches!(error, JoinError::Refused { kind: RejectionKind::Level, .. });
+    assert_eq!(error.to_string(), "web3 runs mgmt 0.1.0: upgrade it to 0.4.0 first");
+    assert_eq!(mesh.uses(&token), 0);
 }

@@ -1,6 +1,5 @@
 //! Certificates that the address book accepts or rejects, and with which role.
 
-use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::pki::{self, CertificateAuthority, KeyPair, PeerRole};
 
 use super::*;
@@ -11,7 +10,7 @@ const CLUSTER: ClusterId = ClusterId(1);
 fn book() -> AddressBook {
     let (transfers, _requested_transfers) = tokio::sync::mpsc::channel(1);
     let own = (PeerId(1), PeerRole::Admin);
-    let member_health = MemberHealthTable::new(Arc::default(), own, MastersPolicy::LAN, transfers);
+    let member_health = MemberHealthTable::new(Arc::default(), own, transfers);
     AddressBook::new(CLUSTER, BTreeMap::new(), RemovedPeers::default(), Arc::new(member_health))
 }
 

@@ -85,7 +85,7 @@ async fn the_agent_answers_for_the_host() {
         quiet_ms: Some(7),
         settled: 3,
         publishing: true,
-        following: Some(false),
+        following: false,
         ..ConvergenceReport::default()
     };
     assert_eq!((report, Some(report)), (expected, server.convergence_report()));

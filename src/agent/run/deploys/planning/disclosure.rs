@@ -60,13 +60,13 @@ pub(super) fn private_paths(planned: &Graph) -> BTreeSet<PathBuf> {
 pub(crate) fn without_diffs(answer: FleetAnswer) -> FleetAnswer {
     let FleetAnswer::Answer(value) = &answer else { return answer };
     let Ok(mut plan) = HostPlan::deserialize(value) else { return answer };
-    plan.entries.iter_mut().flatten().for_each(|entry| entry.diff = None);
+    plan.entries.iter_mut().for_each(|entry| entry.diff = None);
     FleetAnswer::Answer(to_json(plan))
 }
 
 /// Shortens the longest diffs first, and leaves out entries only if they do not fit even without diffs.
 pub(super) fn fit(mut plan: HostPlan) -> HostPlan {
-    let Some(mut entries) = plan.entries.take() else { return plan };
+    let mut entries = std::mem::take(&mut plan.entries);
     for entry in &mut entries {
         entry.text = entry.text.chars().take(TEXT_CHARS_MAX).collect();
     }
@@ -76,7 +76,7 @@ pub(super) fn fit(mut plan: HostPlan) -> HostPlan {
         let shortened: Vec<_> = entries.iter().map(|entry| with_diff_within(entry, diff_bytes_max)).collect();
         if json_size(&shortened) <= room || diff_bytes_max == 0 {
             let fitting = first_within(shortened, room);
-            return HostPlan { more_entries: entries.len() - fitting.len(), entries: Some(fitting), ..plan };
+            return HostPlan { more_entries: entries.len() - fitting.len(), entries: fitting, ..plan };
         }
         diff_bytes_max /= 2;
     }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     fn fitted(entries: Vec<PlanEntry>) -> HostPlan {
-        let plan = fit(HostPlan { entries: Some(entries), ..HostPlan::default() });
+        let plan = fit(HostPlan { entries, ..HostPlan::default() });
         assert!(json_size(&FleetAnswer::Answer(to_json(&plan))) <= HOST_ANSWER_BYTES_MAX);
         plan
     }
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn a_long_diff_is_cut_and_a_short_one_stays() {
         let plan = fitted(vec![entry(0, 100_000), entry(1, 3)]);
-        let entries = plan.entries.unwrap();
+        let entries = plan.entries;
         assert_eq!(entries[0].diff.as_ref().unwrap().lines().count() + entries[0].unsent_lines, 100_000);
         assert_eq!((&entries[1], plan.more_entries), (&entry(1, 3), 0));
     }
@@ -131,13 +131,13 @@ mod tests {
     fn failures_stay_when_entries_are_left_out() {
         let failure = PlanEntry::failure("file[last]".to_owned(), "no such user");
         let plan = fitted((0..5000).map(|number| entry(number, 5)).chain([failure.clone()]).collect());
-        let entries = plan.entries.unwrap();
+        let entries = plan.entries;
         assert_eq!((entries.last(), entries.len() + plan.more_entries), (Some(&failure), 5001));
     }
 
     #[test]
     fn another_member_gets_the_plan_without_diffs() {
-        let plan = |entry| FleetAnswer::Answer(to_json(HostPlan { entries: Some(vec![entry]), ..HostPlan::default() }));
+        let plan = |entry| FleetAnswer::Answer(to_json(HostPlan { entries: vec![entry], ..HostPlan::default() }));
         assert_eq!(without_diffs(plan(entry(0, 1))), plan(PlanEntry { diff: None, ..entry(0, 1) }));
     }
 }

@@ -6,7 +6,7 @@ use mgmt_agent::handover::CopyDestination;
 use mgmt_agent::handover::terms::{ApplyTerms, DEFAULT_SOAK, LoginTerms, OnFailure};
 use mgmt_agent::restored_access::ONLY_REVOKES_NOTE;
 use mgmt_base::diagnostic::Escaped;
-use mgmt_base::failure::{Exit, Failure, print_message};
+use mgmt_base::failure::{Failure, print_message};
 use mgmt_base::plural::some_of;
 use mgmt_fleet::console::lockout_refusal;
 use mgmt_host::system::process::tree::SshSession;
@@ -16,20 +16,6 @@ use super::outcome::origin_text;
 use super::request::Handover;
 use crate::cli::operate::dialog::{asks, confirm, confirm_lockout};
 use crate::cli::print::{Colour, ResultStyle};
-
-/// Fails if an option needs an agent that verifies, and this one does not.
-pub(super) fn check_support(handover: &Handover<'_>, destination: &CopyDestination) -> Result<(), Failure> {
-    if destination.history.is_some() {
-        return Ok(());
-    }
-    let problem = "the agent runs an older mgmt release, which can neither verify nor roll back a change";
-    let remedy = "Run `systemctl reload mgmt` to start the installed release";
-    if handover.verification.rollback {
-        return Err(Failure::new(Exit::Unavailable, problem).with_hint(remedy));
-    }
-    tracing::warn!("{problem}. {remedy}");
-    Ok(())
-}
 
 /// Prints the plan, and asks for confirmation where that is needed.
 pub(super) fn agree_on_terms(
@@ -42,7 +28,7 @@ pub(super) fn agree_on_terms(
     let can_ask = asks(handover.yes);
     let needs_consent = plan.has_changes || !plan.corrected.is_empty() || !plan.site.warnings.is_empty();
     let is_prompted = can_ask && (needs_consent || handover.restores.is_some());
-    let rolls_back = options.rolls_back(is_prompted && destination.history.is_some());
+    let rolls_back = options.rolls_back(is_prompted);
     let terms = ApplyTerms {
         source: plan.site.source.clone(),
         on_failure: match (rolls_back, can_ask) {

@@ -67,7 +67,7 @@ impl CopyPlan {
             copy: normalize_path(&destination.copy),
             site: normalize_path(&destination.site),
             running_graph: destination.running_graph.clone(),
-            ends_pauses: asks(handover.yes) && destination.history.is_some(),
+            ends_pauses: asks(handover.yes),
         };
         let copy = replacement.copy.display().to_string();
         let site = replacement.site.display().to_string();

@@ -49,11 +49,10 @@ impl Follower {
     /// Returns when the change is kept or rolled back.
     pub(super) fn follow(&self, session: &mut HandoverSession, terms: &ApplyTerms) -> Result<AgentWork, Failure> {
         let start = Instant::now();
-        let kept = session.hand_over(terms).map_err(|failure| match failure.exit {
+        session.hand_over(terms).map_err(|failure| match failure.exit {
             Exit::Unavailable => failure,
             _ => with_old_site(failure),
         })?;
-        kept.iter().for_each(|path| print_kept_site(path));
         let mut events = Vec::new();
         let mut outcome = None;
         let mut is_reason_shown = false;

@@ -2,7 +2,6 @@
 
 use std::io::Read as _;
 use std::net::Shutdown;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_agent::change::machine::FailureDecision;
@@ -11,7 +10,7 @@ use mgmt_agent::handover::terms::ApplyTerms;
 use mgmt_agent::handover::version::ApplyOutcome;
 use mgmt_agent::handover::{CopyDestination, HandoverReply, HandoverRequest, ResultWait, SiteOffer};
 use mgmt_base::attempts::attempts;
-use mgmt_base::control::{ControlRequest, ControlStream, connect_to_agent};
+use mgmt_base::control::{ControlClient, ControlRequest, ControlStream, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use tokio::time::Instant;
@@ -75,21 +74,33 @@ pub(in crate::cli) fn ask_agent(agent: &HostDirArgs, question: &HandoverRequest)
     request(agent, question, Duration::ZERO).map(|(_, reply)| reply)
 }
 
-/// The versions of the agent's site. `None` if the agent is too old to keep any.
-pub(in crate::cli) fn history(agent: &HostDirArgs) -> Result<Option<ApplyHistory>, Failure> {
+/// The versions of the agent's site.
+pub(in crate::cli) fn history(agent: &HostDirArgs) -> Result<ApplyHistory, Failure> {
     connect_to_agent(agent)?;
     match ask_agent(agent, &HandoverRequest::History) {
-        Ok(HandoverReply::History(history)) => Ok(Some(*history)),
-        Err(failure) if failure.exit != Exit::Usage => Err(failure),
-        _ => Ok(None),
+        Ok(HandoverReply::History(history)) => Ok(*history),
+        Ok(_) => Err(unexpected_reply()),
+        Err(failure) => Err(explain_failure(agent, failure)),
     }
 }
 
-/// The same, but empty if no agent runs, or an older one.
+/// The same, but empty if no agent runs.
 pub(in crate::cli) fn history_if_running(agent: &HostDirArgs) -> Result<ApplyHistory, Failure> {
     match history(agent) {
         Err(failure) if failure.exit == Exit::Unavailable => Ok(ApplyHistory::default()),
-        result => result.map(Option::unwrap_or_default),
+        result => result,
+    }
+}
+
+fn unexpected_reply() -> Failure {
+    Failure::new(Exit::Unavailable, "the agent runs another mgmt release: restart it")
+}
+
+/// The failure of a first request, or its cause if the agent runs an unsupported release.
+fn explain_failure(agent: &HostDirArgs, failure: Failure) -> Failure {
+    match connect_to_agent(agent).map(ControlClient::check_release) {
+        Ok(Err(outdated)) => outdated.with_hint("If a newer mgmt is installed, run `systemctl reload mgmt`"),
+        Ok(Ok(())) | Err(_) => failure,
     }
 }
 
@@ -113,22 +124,23 @@ impl HandoverSession {
         offer: &SiteOffer,
         wait: ResultWait,
     ) -> Result<(Self, CopyDestination), Failure> {
-        match request(agent, &HandoverRequest::Offer(offer.clone(), wait.clone()), ABSENCE_TIME)? {
+        let answer = request(agent, &HandoverRequest::Offer(offer.clone(), wait.clone()), ABSENCE_TIME);
+        match answer.map_err(|failure| explain_failure(agent, failure))? {
             (stream, HandoverReply::Ready(destination)) => {
                 Ok((Self { agent: agent.clone(), wait, stream, handed_over: None, has_rescue: false }, destination))
             }
-            _ => Err(Failure::new(Exit::Unavailable, "the agent runs another mgmt release: restart it")),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// Makes the agent switch to the copy. Returns where an agent of 0.3.0 has kept the previous site, if it has.
-    pub(super) fn hand_over(&mut self, terms: &ApplyTerms) -> Result<Option<PathBuf>, Failure> {
+    /// Makes the agent switch to the copy.
+    pub(super) fn hand_over(&mut self, terms: &ApplyTerms) -> Result<(), Failure> {
         self.handed_over = Some(Instant::now());
         self.has_rescue = terms.can_roll_back();
         match self.stream.send_line(terms).and_then(|()| self.stream.next()) {
-            Ok(Some(HandoverReply::Installed { kept, serial })) => {
-                self.wait.serial = serial;
-                Ok(kept)
+            Ok(Some(HandoverReply::Installed { serial })) => {
+                self.wait.serial = Some(serial);
+                Ok(())
             }
             Err(failure) if failure.exit != Exit::Unavailable => Err(failure),
             _ => {

@@ -16,7 +16,7 @@ pub(super) struct SiteReview {
 
 pub(super) fn review_site(handover: &Handover<'_>, destination: &CopyDestination) -> SiteReview {
     let checkout = GitCheckout::containing(&handover.origin.top).filter(|_| handover.restores.is_none());
-    let active = destination.history.as_ref().and_then(|history| history.active_version());
+    let active = destination.history.active_version();
     let outdated = checkout.as_ref().zip(active).and_then(|((checkout, _), active)| active.undone_by(checkout));
     SiteReview {
         source: SiteSource {

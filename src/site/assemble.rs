@@ -26,7 +26,6 @@ mod update;
 mod vertices;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 

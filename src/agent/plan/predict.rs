@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use mgmt_engine::Graph;
-use mgmt_engine::dyn_resource::PendingRepair;
-use mgmt_engine::gate::{CheckUse, GatedResource};
+use mgmt_engine::gate::CheckUse;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::redaction::blank_in_message;
 use mgmt_engine::report::VertexState;

@@ -253,7 +253,9 @@ impl Agent {
         tokio::task::block_in_place(|| self.site_watch.follow(&self.site, &self.settings, &self.host, was_reopened));
         if was_reopened {
             // The status of a deploy names the files of the own graph.
-            let service = self.settings.service.as_ref().filter(|_| self.deployed_versions().is_none());
+            let deploys = &self.control.deploys;
+            let runs_version = deploys.applies_versions && deploys.state().active().is_some();
+            let service = self.settings.service.as_ref().filter(|_| !runs_version);
             let default_graph = service.map(|start| start.source.default_graph());
             *self.control.unread_files.lock() = UnreadFiles::new(&self.site, default_graph);
         }

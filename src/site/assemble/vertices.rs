@@ -20,7 +20,6 @@ use mgmt_engine::failed_repairs::DeclarationDigest;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::graph::{Graph, Vertex};
 use mgmt_engine::id::Id;
-use mgmt_engine::reason::Reason;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
@@ -91,8 +90,7 @@ impl VertexBuilder<'_> {
             vertices.timetables.extend(timetable.map(|gate| (vertices.locations.len(), gate)));
             vertices.duplicates.extend(note.has_duplicate.then_some(vertices.locations.len()));
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
-            let awaited = note.waits_for.filter(|it| it.reason != Reason::UpgradeHold);
-            vertices.exchange.waiting.extend(awaited.map(|reason| (id.clone(), reason)));
+            vertices.exchange.waiting.extend(note.waits_for.map(|reason| (id.clone(), reason)));
             vertices.exchange.health_entries.extend(built.relations.health_map.clone().map(|map| (id.clone(), map)));
             let result = graph.add(Vertex { declaration: digest, ..Vertex::new(id, built.resource, meta) });
             result.expect("duplicate ids were merged before");

@@ -40,8 +40,6 @@ pub(super) struct WorkTree<'a> {
     pub(super) head: Option<String>,
     /// The tracked files that differ from `head`, in words, without those that the graph has changed.
     pub(super) edits: Option<String>,
-    /// Whether the graph has changed any.
-    pub(super) has_managed_edits: bool,
     /// The tracked files, if all of them are gone. Nobody means that as local work.
     missing: Vec<String>,
 }
@@ -81,14 +79,7 @@ impl<'a> WorkTree<'a> {
         let git_directory = find_git_directory(&git).await?;
         let head = commit_of(&git, "HEAD").await?;
         if !git_directory.join("index").exists() {
-            return Ok(Self {
-                git,
-                git_directory,
-                head: None,
-                edits: None,
-                has_managed_edits: false,
-                missing: Vec::new(),
-            });
+            return Ok(Self { git, git_directory, head: None, edits: None, missing: Vec::new() });
         }
         let status =
             git.run(&["status", "-z", "--no-renames", "--untracked-files=no", "--ignore-submodules=all"]).await?;
@@ -100,17 +91,9 @@ impl<'a> WorkTree<'a> {
                 are_deleted &= state == " D ";
             }
         }
-        let has_managed_edits = files.len() < status.split_terminator('\0').count();
         let edits = list_names(&files).map(|names| format!("local changes in {names}"));
         let is_empty = are_deleted && git.directory == git.managed.top && Box::pin(is_emptied(&git, &files)).await?;
-        Ok(Self {
-            git,
-            git_directory,
-            head,
-            edits,
-            has_managed_edits,
-            missing: if is_empty { files } else { Vec::new() },
-        })
+        Ok(Self { git, git_directory, head, edits, missing: if is_empty { files } else { Vec::new() } })
     }
 
     /// Describes the origin, if it is not the source.

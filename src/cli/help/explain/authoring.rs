@@ -3,7 +3,7 @@
 use super::topics::{KeyDoc, ProseTopic, key_doc};
 
 /// The topics of this file that are only a [`ProseTopic`].
-pub(super) const PROSE_TOPICS: [&ProseTopic; 12] =
+pub(super) const PROSE_TOPICS: [&ProseTopic; 11] =
     [&NOTIFY, &VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &DEPLOY];
 
 const FOR_DOC: &str =

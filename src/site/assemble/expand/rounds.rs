@@ -8,7 +8,7 @@ use super::evaluate::{PlacedExpression, all_of, has_expressions};
 use super::expander::Expander;
 use crate::assemble::convert;
 use crate::document::{YamlNode, YamlValue};
-use crate::host_choice::{HostEffect, HostPattern, HostSelector, parse_entry};
+use crate::host_choice::{HostSelector, parse_entry};
 use crate::jinja::{DataEntry, DataType, Datum, Marks, TextPiece, Unavailable, ValueScope};
 
 /// What a round of a loop counts against the limit of nodes.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
-use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceTraits, ResourceWatch, Signal,
 };

@@ -32,12 +32,19 @@ fn starts_with_key(text: &str) -> bool {
 /// What OpenSSH checks beyond the format.
 fn is_valid(key: &KeyData) -> bool {
     match key {
-        KeyData::Ed25519(_) | KeyData::SkEd25519(_) | KeyData::Dsa(_) => true,
+        KeyData::Ed25519(_) | KeyData::Dsa(_) => true,
+        KeyData::SkEd25519(key) => is_c_string(key.application()),
         KeyData::Rsa(key) => RSA_BITS.contains(&bit_count(key.n())),
         KeyData::Ecdsa(key) => is_on_curve(key),
-        KeyData::SkEcdsaSha2NistP256(key) => is_on_curve(&EcdsaPublicKey::NistP256(*key.ec_point())),
+        KeyData::SkEcdsaSha2NistP256(key) => {
+            is_on_curve(&EcdsaPublicKey::NistP256(*key.ec_point())) && is_c_string(key.application())
+        }
         _ => false,
     }
+}
+
+fn is_c_string(text: &str) -> bool {
+    !text.strip_suffix('\0').unwrap_or(text).contains('\0')
 }
 
 fn bit_count(number: &Mpint) -> usize {
@@ -91,10 +98,15 @@ mod tests {
             lines.extend(options.map(|options| format!("{options}{key}")));
             let start = key.find(' ').unwrap();
             lines.extend([format!("{key}AAAA"), format!("{key}="), format!("ssh-rsa{}", &key[start..])]);
+            if let Some(head) = key.strip_suffix("NzaDo=") {
+                lines.push(format!("{head}MAaDo=")); // a NUL in the application
+            }
             for at in start + 1..key.len() {
                 let (before, after) = key.split_at(at);
                 lines.extend([format!("{before} {after}"), format!("{before}{}", &after[1..])]);
-                lines.extend((!key.contains("-cert-")).then(|| format!("{before}x{}", &after[1..])));
+                // ssh-keygen verifies a certificate, and accepts an application (`ssh:`) that is no longer UTF-8.
+                let is_judged_alike = !key.contains("-cert-") && !(key.starts_with("sk-") && after.len() <= 8);
+                lines.extend(is_judged_alike.then(|| format!("{before}x{}", &after[1..])));
             }
         }
         let numbered: String = lines.iter().zip(0..).map(|(line, number)| format!("{line} <{number}>\n")).collect();

@@ -49,7 +49,7 @@ fn of_file(name: &str) -> Result<HostList, String> {
     }
     let bytes = document::read(path).map_err(describe)?;
     let text = document::decode(&bytes).map_err(describe)?;
-    let lines = || text.lines().map(|line| line.split('#').next().unwrap_or_default().trim_end());
+    let lines = || text.split(['\n', '\r']).map(|line| line.split('#').next().unwrap_or_default().trim_end());
     let is_script = text.starts_with("#!") && path.metadata().is_ok_and(|file| file.permissions().mode() & 0o111 != 0);
     let is_entry = |line: &str| !line.trim().contains(' ') && !line.contains(['[', '{']) && !line.ends_with(':');
     if is_script {
@@ -136,6 +136,7 @@ mod tests {
             shown(file.path().to_str().unwrap())
         };
         assert_eq!(of_text("\u{feff}# all\r\nb # first\r\n\r\na=root@c\r\n"), r#""b" b {}; "a" root@c {}"#);
+        assert_eq!(of_text("b # first\ra=root@c\r"), r#""b" b {}; "a" root@c {}"#);
         let fleet = "\u{feff}hosts:\r\n  b: {ssh: 'ops@c:23', labels: {tier: 1}}\r\n  A: {address: 10.0.2.15}\r\n";
         assert_eq!(of_text(fleet), r#""b" ops@c port 23 {"tier": "1"}; "a" a {}"#);
     }

@@ -358,7 +358,7 @@ fn a_site_is_handed_to_an_agent_of_the_other_release() {
         };
         apply("one", "").expect_code(0);
         apply("two", "").expect_code(0);
-        apply("broken", "exec: [{name: bad, cmd: 'false'}]").shows(1, &["rolled back"]);
+        apply("broken", "exec: [{name: bad, cmd: 'false'}]").shows(1, &["Rolled back to version 2"]);
         assert_eq!(bench.read("motd"), "two");
         operator.run_command(["rollback", "--yes"]).expect_code(0);
         assert_eq!(bench.read("motd"), "one");

@@ -31,7 +31,7 @@ mod tests {
     #[test]
     fn a_location_is_relative_to_the_requested_url() {
         let target = |status: u16, location: &str| {
-            let response = Response::builder().status(status).header("location", location).body(()).unwrap();
+            let response = Response::builder().status(status).header("location", location.as_bytes()).body(()).unwrap();
             target(&"https://h:8/a/b/c?d".parse().unwrap(), &response).unwrap().map(|uri| uri.to_string())
         };
         for (location, expected) in [

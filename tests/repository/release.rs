@@ -198,7 +198,7 @@ fn the_lists_of_the_scripts_name_only_what_exists() {
         for module in $modules; do [[ -f tests/lab/$module.rs ]] || echo "the lab has no $module"; done
         for test in $always; do grep -q " $test" tests/lab/durations.txt || echo "no test matches $test"; done
         comm -23 <(sed -E 's/.*::(\w+).*/\1/' tests/lab/durations.txt | sort -u) \
-            <(git grep -ohP '^fn \K\w+' tests/lab | sort -u) | sed 's/^/remove from durations.txt: /'"#;
+            <(git grep -ohP '^ *fn \K\w+' tests/lab | sort -u) | sed 's/^/remove from durations.txt: /'"#;
     let mut command = clean_command(["bash", "-ec", lines]);
     assert_eq!(ProgramOutput::run(command.current_dir(repository_path(""))).expect_code(0).out, "");
 }

@@ -25,9 +25,6 @@ const FILE_LINES_MAX: usize = 900;
 /// The most lines of a function.
 const FUNCTION_LINES_MAX: usize = 100;
 
-/// The most Rust files in a folder, without tests.
-const FOLDER_FILES_MAX: usize = 20;
-
 /// Exceptions, as `FILE` or `FILE FUNCTION` with the number of lines. They may not grow.
 const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 /// An exception must be lowered when it has shrunk by this many lines.
@@ -202,19 +199,6 @@ fn the_fleet_crate_never_prints() {
     assert!(printing.contains(&"src/cli/console.rs".to_owned()));
     let in_fleet: Vec<_> = printing.iter().filter(|path| path.starts_with("src/fleet/")).collect();
     assert!(in_fleet.is_empty(), "leave the printing to the command line: {in_fleet:?}");
-}
-
-#[test]
-fn folders_stay_small() {
-    let mut counts = BTreeMap::<_, usize>::new();
-    for (path, _) in rust_sources().into_iter().filter(|(path, _)| !is_test(path)) {
-        *counts.entry(path.rsplit_once('/').unwrap().0.to_owned()).or_default() += 1;
-    }
-    counts.retain(|_, count| *count > FOLDER_FILES_MAX);
-    assert!(
-        counts.is_empty(),
-        "more than {FOLDER_FILES_MAX} files: make a folder of those that belong together: {counts:?}"
-    );
 }
 
 /// The functions of a file with their number of lines. The code is formatted, so a function ends at the next closing

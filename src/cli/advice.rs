@@ -236,7 +236,7 @@ mod tests {
             ("plan -i hosts site", "`mgmt plan FILE --ssh INVENTORY`"),
             ("enroll -i hosts", "`mgmt enroll INVENTORY`"),
             ("enroll web1 web2", "with commas"),
-            ("r site -e a=b", "--set NAME=VALUE"),
+            ("run site -e a=b", "--set NAME=VALUE"),
             ("plan site --tags web", "--only PARTS"),
         ] {
             assert!(tip(line).is_some_and(|tip| tip.contains(expected)), "{line}: {:?}", tip(line));

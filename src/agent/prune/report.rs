@@ -201,9 +201,9 @@ fn keep_text(why: &KeepReason, remnant: &Remnant, grants_access: bool, advisor: 
         (KeepReason::Changed, _) if object.path().is_some_and(|path| !RealPaths::default().has_real_parent(path)) => {
             keep("a directory above it has become a symbolic link, so the path may lead to another file")
         }
-        (KeepReason::Changed, _) if object.evidence.edited_file().is_some() => {
-            Explanation::plain("it was edited or duplicated. Correct the file by hand")
-        }
+        (KeepReason::Changed, _) if object.evidence.edited_file().is_some() => Explanation::plain(
+            "it was edited or duplicated, or the file cannot be edited safely. Correct the file by hand",
+        ),
         (KeepReason::Changed, _) if let Evidence::Key { user, .. } = &object.evidence => Explanation::plain(format!(
             "~{user}/.ssh/authorized_keys2 also lists the key. Remove it from that file by hand"
         )),

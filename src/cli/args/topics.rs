@@ -9,7 +9,7 @@ use mgmt_agent::kinds::KINDS;
 use mgmt_resources::kinds::script::LIBRARY;
 
 /// Topics besides the kinds, with a summary of each.
-pub const TOPICS: [(&str, &str); 21] = [
+pub const TOPICS: [(&str, &str); 20] = [
     ("meta", "retries, timeouts and other meta parameters"),
     ("graph", "the graph file format and common resource keys"),
     ("edges", "dependencies that mgmt adds automatically"),
@@ -26,7 +26,6 @@ pub const TOPICS: [(&str, &str); 21] = [
     ("secrets", "encrypted value files"),
     ("tests", "site and module tests for `mgmt test`"),
     ("reasons", "why a resource waits, is paused or failed"),
-    ("upgrade", "changes to confirm after upgrading mgmt"),
     ("deploy", "canary, health check and rollback settings"),
     ("etcd", "using the mesh as an etcd server"),
     ("settings", "agent settings in /etc/mgmt/agent.yaml"),

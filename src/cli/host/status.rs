@@ -441,6 +441,7 @@ mod tests {
         let up = json!({"host": "a", "role": "master", "state": "up", "leads": true, "answered": true, "why": null,
             "revision": 9, "graph": {"name": "site", "vertices": 12, "error": null}, "converged": true,
             "converged_since": "2026-07-24T12:00:00.123Z", "changes": 4, "failures": 1, "more_resources": 2,
+            "summary": {"health": {"grade": "critical"}},
             "resources": [{"resource": "file[x\u{1b}[2J]", "standing": "failed", "fault": "no such user\nx"}]});
         let peers = [up, silent, down].each_ref().map(read::<PeerStatus>);
         assert_eq!(other_hosts_note("a", &peers[..2]), " on a; other hosts need attention: b (see below)");
@@ -463,14 +464,19 @@ mod tests {
 
     #[test]
     fn of_many_peers_only_those_with_problems_are_listed() {
-        let up = |n| json!({"host": format!("h{n}"), "role": "agent", "state": "up", "answered": true});
+        let healthy = json!({"health": {"grade": "ok"}});
+        let up =
+            |n| json!({"host": format!("h{n}"), "role": "agent", "state": "up", "answered": true, "summary": healthy});
         let mut peers: Vec<PeerStatus> = (0..100).map(|n| read(&up(n))).collect();
         let table = |peers: &[PeerStatus], all| members_table(peers, all, ResultStyle::default());
         assert_eq!(table(&peers[..MEMBERS_SHOWN_MAX], false), table(&peers[..MEMBERS_SHOWN_MAX], true));
         assert_eq!(table(&peers, false), "\nnot listed: 100 hosts without problems; `mgmt status --all` lists all\n");
-        peers[0].summary = read(&json!({"warnings": 2}));
+        let reason =
+            json!({"grade": "warning", "topic": "other", "text": "2 warnings (run `mgmt status` on that host)"});
+        peers[0].summary = read(&json!({"health": {"grade": "warning", "reasons": [reason]}}));
         assert!(table(&peers, false).contains("h0: 2 warnings (run `mgmt status` on that host)\nnot listed: 99 hosts"));
         peers[0].summary = None;
+        peers[99].summary = read(&json!({"health": {"grade": "critical"}}));
         peers[99].resources = read(&json!([{"resource": "file[x]", "standing": "failed"}]));
         let silence = |peer: &mut PeerStatus| (peer.answered, peer.why) = (false, Some("no answer".to_owned()));
         silence(&mut peers[0]);

@@ -138,17 +138,17 @@ fn rewriting_the_units_of_a_job_does_not_run_it() {
     let apply_without_run = |resources: &str, changed: &str| {
         host.expect_apply(resources, 0, &[changed]);
         // A timer that counts a run as missed elapses within its accuracy.
-        assert_eq!(host.sh("sleep 3; sort /srv/runs | xargs"), "persistent plain\n", "{resources}");
+        assert_eq!(host.sh("sleep 3; cat /srv/runs"), "", "{resources}");
         assert_eq!(
             host.sh("systemctl is-active mgmt-plain.timer; systemctl is-enabled mgmt-plain.timer"),
             "active\nenabled\n"
         );
     };
-    // One time of day passes after the timers have started, however slow the machine is.
+    // The jobs run first, so that systemd has a last run to count from.
     host.expect_apply(&jobs("*:*:00/2", 1).replace("/srv/runs", "/srv/first-runs"), 0, &[]);
     host.wait_for("sort -u /srv/first-runs | xargs", "persistent plain");
     let passed = host.sh("sleep 1; systemctl stop 'mgmt-p*.timer'; sleep 1; date +%T; sleep 1");
-    host.write("/srv/runs", "persistent\nplain\n");
+    host.write("/srv/runs", "");
     apply_without_run(&jobs(&passed, 1), "3 changed");
 
     let passed = host.sh("date +%T; sleep 1");

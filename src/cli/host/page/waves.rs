@@ -123,9 +123,10 @@ mod tests {
             let offer = json!({"number": number, "stage": stage, "changes": 1, "group": "", "why": ""});
             let runs = (stage == "good").then(|| json!([number, "0".repeat(64)]));
             json!({"report": {"runs": runs, "offer": offer, "keys": 1, "labels": {}}, "labels": {}, "is_master": false,
+                "service": {"serving": [], "withdrawn": []},
                 "permit": {"number": number, "wave": wave, "group": "", "is_open": true}})
         };
-        let snapshot = json!({"keys": [], "manifests": [],
+        let snapshot = json!({"keys": [], "manifests": [], "is_unconfirmed": false,
             "turn": {"number": 2, "state": "open", "wave": "tenth", "why": "", "decisions": 0},
             "hosts": {"a": host(2, "good", "first"), "b": host(2, "watched", "tenth"), "c": host(1, "good", "first"),
                 "off": host(2, "good", "tenth")}});

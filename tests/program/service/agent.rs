@@ -133,7 +133,7 @@ test -e begun || { printf yes >begun; exec sleep 100; }",
     host.edit("graph.yaml", "printf x", "printf y");
     host.wait_for_file("runs", "xy");
     agent.stop();
-    host.ok("run -t 0 graph.yaml --hostname h");
+    host.ok("run --converged-timeout 0 graph.yaml --hostname h");
     assert_eq!(host.read("runs"), "xyy");
 }
 

@@ -61,7 +61,7 @@ fn a_source_that_became_empty_holds_every_run() {
         &["needs confirmation", "is empty (not mounted?)", "1 of the removals cannot be undone"],
     );
     host.ends(1, "apply graph.yaml");
-    host.ends(1, "run -t 0 graph.yaml");
+    host.ends(1, "run --converged-timeout 0 graph.yaml");
     assert_eq!(host.count("site"), 2);
     host.ok("resume --accept");
     host.ok("apply graph.yaml");

@@ -83,8 +83,22 @@ cases:
     pin other db 'version 1' 700; pin 00-mgmt-it.pref web 'origin "127.0.0.1"' 900
     sed -i '1i # Written by mgmt, which undoes changes to this file.' /etc/apt/preferences.d/00-mgmt-it.pref
   declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/www/maker.asc, pin_priority: 900, pin_packages: web}
-  prints: debian/stable/main=500 maker/stable/main=500
-  pruned: {prints: debian/stable/main=500}
+  judge: ls /etc/apt/preferences.d
+  prints: other zzzz-mgmt-it.pref
+  obstacle: mount --bind -o ro /etc/apt/preferences.d /etc/apt/preferences.d
+  recovery: umount /etc/apt/preferences.d
+  pruned: {prints: other}
+- name: a ban of an earlier release stays if the move would lift it
+  before: |
+    apply "pkg_source: [{name: it, url: '$SERVER/maker', suites: stable, key_file: $WWW/maker.asc}]"
+    pin other web 'version 2*' 700; pin 00-mgmt-it.pref web 'origin "127.0.0.1"' -1
+    sed -i '1i # Written by mgmt, which undoes changes to this file.' /etc/apt/preferences.d/00-mgmt-it.pref
+  declare: {url: 'http://127.0.0.1:8000/maker', key_file: /srv/www/maker.asc, pin_priority: '-1', pin_packages: web}
+  expect: failure
+  plan_says: its pin is overridden
+  run_says: its pin is overridden
+  judge: ls /etc/apt/preferences.d; candidate web
+  prints: 00-mgmt-it.pref other (none)
 - name: two pins of an earlier release cover the distribution
   before: |
     apply "pkg_source:

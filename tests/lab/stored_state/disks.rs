@@ -9,11 +9,9 @@ use serde_json::{Value, json};
 
 use crate::tools::requirements::Requirement;
 use crate::tools::slots::LIGHT;
-use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost, scripts};
+use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, scripts};
 
 const DISK_NEEDS: &[Requirement] = &[Requirement::Loop, Requirement::Program("xz", "xz-utils")];
-const SSHD_NEEDS: &[Requirement] =
-    &[Requirement::Program("ssh", "openssh-client"), Requirement::Program("sshd", "openssh-server")];
 
 /// Whether the host has rebooted since the disk was stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,7 +25,17 @@ struct StoredHost(SystemdHost);
 
 impl StoredHost {
     fn boot(name: &str, boot: Boot) -> Self {
-        let host = SystemdHost::boot();
+        Self::attach(SystemdHost::boot(), name, boot)
+    }
+
+    /// The host has sshd installed. `stored-host sshd` starts it.
+    fn boot_with_sshd(name: &str, boot: Boot) -> Self {
+        let host = SystemdHost::boot_with_traits(&[], &["openssh-server"]);
+        host.sh("systemctl stop ssh");
+        Self::attach(host, name, boot)
+    }
+
+    fn attach(host: SystemdHost, name: &str, boot: Boot) -> Self {
         let archive = repository_path("tests/golden").join(format!("disk-v6-{name}.tar.xz"));
         fs::copy(archive, host.path("/tmp/disk.tar.xz")).unwrap();
         fs::copy(scripts("stored-host"), host.path("/usr/local/bin/stored-host")).unwrap();
@@ -109,8 +117,8 @@ mod over_ssh {
 
     #[test]
     fn a_managed_host_has_no_changes_rolls_back_to_its_site_and_prunes() {
-        needs!(LIGHT, SYSTEMD_NEEDS, DISK_NEEDS, SSHD_NEEDS);
-        let host = StoredHost::boot("ssh", Boot::Later);
+        needs!(LIGHT, SYSTEMD_NEEDS, DISK_NEEDS, REPOSITORY_NEEDS);
+        let host = StoredHost::boot_with_sshd("ssh", Boot::Later);
         host.0.sh("stored-host sshd; mgmt plan /srv/site-2 --ssh golden --detailed-exitcode");
 
         host.0.sh("echo '  exec: [{name: fails, cmd: \"false\", after: [\"svc[app]\"]}]' >>/srv/site-1/graph.yaml");
@@ -123,8 +131,8 @@ mod over_ssh {
 
     #[test]
     fn the_timer_rolls_back_an_open_change_after_a_reboot() {
-        needs!(LIGHT, SYSTEMD_NEEDS, DISK_NEEDS, SSHD_NEEDS);
-        let host = StoredHost::boot("open-ssh", Boot::Later);
+        needs!(LIGHT, SYSTEMD_NEEDS, DISK_NEEDS, REPOSITORY_NEEDS);
+        let host = StoredHost::boot_with_sshd("open-ssh", Boot::Later);
         host.assert_version(2);
         host.run_rescue_unit("mgmt-apply-rescue");
         host.0.wait_for("journalctl -u mgmt-apply-rescue", "rolled back: the host rebooted");
@@ -136,8 +144,8 @@ mod over_ssh {
 
     #[test]
     fn the_next_apply_rolls_back_an_open_change_first() {
-        needs!(LIGHT, SYSTEMD_NEEDS, DISK_NEEDS, SSHD_NEEDS);
-        let host = StoredHost::boot("open-ssh", Boot::Same);
+        needs!(LIGHT, SYSTEMD_NEEDS, DISK_NEEDS, REPOSITORY_NEEDS);
+        let host = StoredHost::boot_with_sshd("open-ssh", Boot::Same);
         host.make_healthy();
         // This site leaves the application alone, so only the rollback can bring its first version back.
         host.0.write("/srv/other/graph.yaml", "resources: {file: [{path: /srv/later, content: applied}]}\n");

@@ -1,4 +1,4 @@
-//! An upgrade prunes nothing by itself: what an earlier release created is only listed when it leaves the graph.
+//! An upgrade alone prunes nothing: what an earlier release created is only listed once it is removed from the graph.
 
 use std::fs;
 

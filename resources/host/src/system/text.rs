@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io;
 use std::string::FromUtf16Error;
 
-/// The encoding of a text, by its byte-order mark.
+/// The encoding of a file, by its byte-order mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TextEncoding {
     /// Read as UTF-8.
@@ -68,7 +68,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, [u8]>, FromUtf16Error> {
     })
 }
 
-/// Like [`decode`], for a search that must not miss the intact parts of a text. Invalid bytes become U+FFFD.
+/// Like [`decode`], for a search that must not miss the intact parts of a file. Invalid bytes become U+FFFD.
 pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
     let body = without_mark(bytes);
     match TextEncoding::of(bytes) {
@@ -78,7 +78,7 @@ pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// Reads all of a text.
+/// Reads and decodes the whole input.
 ///
 /// # Errors
 /// It cannot be read, or it is neither UTF-8 nor UTF-16 with a byte-order mark.

@@ -131,9 +131,11 @@ impl DownloadClient {
 
     /// The first response that is no redirect. ureq would keep the first proxy for all redirects, so they are followed here.
     fn follow_redirects(&self, request: &DownloadRequest<'_>) -> Result<Response<Body>, String> {
-        let (secure, start) = (request.url.is_secure(), Instant::now());
+        let secure = request.url.is_secure();
+        let start = Instant::now();
         let agent = self.agent(secure)?;
-        let (mut uri, mut authorization) = (request.url.uri.clone(), request.url.authorization());
+        let mut uri = request.url.uri.clone();
+        let mut authorization = request.url.authorization();
         for _ in 0..=REDIRECTS_MAX {
             let proxy = self.proxies.proxy_for(&uri).transpose();
             let proxy = proxy.map_err(|why| format!("the proxy in the environment is {why}"))?;

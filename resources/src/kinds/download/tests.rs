@@ -302,7 +302,8 @@ async fn each_redirect_chooses_its_proxy_and_gets_no_credentials() {
         drop(stream.write_all(response.as_bytes()));
     };
     let redirect_to = |url: &str| format!("HTTP/1.1 302 Found\r\nLocation: {url}\r\nContent-Length: 0\r\n\r\n");
-    let (respond_directly, back) = (respond.clone(), redirect_to("http://last.invalid/"));
+    let respond_directly = respond.clone();
+    let back = redirect_to("http://last.invalid/");
     let direct = Server::handling(move |request, stream| respond_directly(request, stream, &back));
     let away = redirect_to(&direct.url("/direct"));
     let proxy = Server::handling(move |request, stream| {

@@ -1,7 +1,7 @@
 //! Refuses the files that an edit would misread or damage. Pure.
 //!
 //! An edit compares and writes UTF-8. Other 8-bit encodings have their line ends and ASCII letters in the same places, so
-//! an edit in ASCII alone is right in them too.
+//! an edit in ASCII alone is safe in them too.
 
 use std::borrow::Cow;
 

@@ -39,7 +39,7 @@ pub enum LineFate {
 }
 
 impl<'a> TextChange<'a> {
-    /// `None` if an edit may see other lines than the bytes have, or refuse a text as a whole: with a byte-order mark or a
+    /// `None` if an edit may see other lines than the bytes have, or refuse the whole file: with a byte-order mark or a
     /// NUL, without line feeds, or if only one text is UTF-8.
     pub fn between(before: &'a [u8], after: &'a [u8]) -> Option<Self> {
         let is_plain = |text: &[u8]| {

@@ -17,7 +17,8 @@ impl NameGlob {
     ///
     /// The shell's syntax is translated, because the library has neither `\` nor `[^..]`, and gives `**` its own meaning.
     pub fn parse(text: &str) -> Option<Self> {
-        let (mut rest, mut pattern) = (text.chars(), String::new());
+        let mut rest = text.chars();
+        let mut pattern = String::new();
         while let Some(character) = rest.next() {
             match character {
                 '*' if pattern.ends_with('*') => {}
@@ -47,7 +48,8 @@ fn translate_class(rest: &mut Chars<'_>) -> Option<String> {
     let negation = if rest.as_str().starts_with(['!', '^']) { "!" } else { "" };
     *rest = rest.as_str()[negation.len()..].chars();
     // A `]` is ordinary only at the start, and a `!` only after it. The empty range `b-a` separates the start from the rest.
-    let (mut class_start, mut ranges) = ("b-a", String::new());
+    let mut class_start = "b-a";
+    let mut ranges = String::new();
     loop {
         let start = match rest.next()? {
             ']' if !ranges.is_empty() => return Some(format!("[{negation}{class_start}{ranges}]")),

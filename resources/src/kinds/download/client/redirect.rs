@@ -14,7 +14,10 @@ const REQUEST_BYTES_MAX: usize = 128 << 10;
 /// protocol. So the request and the redirect are replayed there, in memory.
 pub(super) fn target<B>(uri: &Uri, response: &Response<B>) -> Result<Option<Uri>, Error> {
     let is_redirect = response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED;
-    let Some(location) = response.headers().get(header::LOCATION).filter(|_| is_redirect) else { return Ok(None) };
+    if !is_redirect {
+        return Ok(None);
+    }
+    let Some(location) = response.headers().get(header::LOCATION) else { return Ok(None) };
     let mut call = Call::new(Request::get(uri).body(())?)?.proceed();
     call.write(&mut vec![0; REQUEST_BYTES_MAX])?;
     let Some(SendRequestResult::RecvResponse(mut call)) = call.proceed()? else { return Err(Error::RedirectFailed) };

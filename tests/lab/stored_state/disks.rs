@@ -220,6 +220,8 @@ mod by_a_deploy {
     #[track_caller]
     fn assert_deploy_ends(host: &StoredHost, state: &str, version: u32) {
         host.0.wait_for("mgmt deploy list | grep '^ *2 '", state);
+        // A rollout stops as soon as a host begins its rollback. Removing the timer is the host's last step.
+        host.wait_until_rescue_timer_is_removed();
         host.0.wait_until_right();
         assert_eq!(host.json("status --local")["deploy"]["runs"], version);
         host.assert_site("/var/lib/mgmt/golden/deploy/site", version);

@@ -9,6 +9,7 @@ use mgmt_base::diagnostic::closest_word;
 
 use crate::cli::args::CliArgs;
 use crate::cli::args::topics::TopicParser;
+use crate::cli::graph::source::check_language;
 
 /// What to do for commands of other tools.
 const COMMANDS: [(&[&str], &str); 14] = [
@@ -167,6 +168,10 @@ pub(super) fn improve_question(error: &mut Error) {
 }
 
 fn advise_on_option(error: &mut Error, option: &str, arguments: &[OsString]) {
+    // The original mgmt is started with `mgmt run lang FILE.mcl`.
+    if let Err(failure) = check_language(option) {
+        return replace_advice(error, failure.to_string());
+    }
     let verb = command_path(arguments);
     let lists_hosts = verb == "enroll" || arguments.iter().any(|word| word == "--ssh");
     if lists_hosts && error.kind() == ErrorKind::UnknownArgument && !option.starts_with('-') {

@@ -534,6 +534,7 @@ fn words_of_other_tools_lead_to_the_right_command() {
         ("apply --dry-run g.yaml", "mgmt plan"),
         ("deploy site --dry-run", "mgmt deploy DIR --plan"),
         ("apply -n g.yaml", "mgmt plan"),
+        ("run lang h.mcl", "write the graph in YAML"),
         ("run h.mcl", "write the graph in YAML"),
         ("validate h.mcl", "write the graph in YAML"),
         ("graph -o a.png g.yaml", "dot -Tpng"),

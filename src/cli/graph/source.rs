@@ -89,27 +89,20 @@ pub fn agent_graph(service: &ServiceView) -> Result<PathBuf, Failure> {
     Ok(graph)
 }
 
-/// Whether this is a program in the language of the original mgmt.
-fn is_mcl(file: &str) -> bool {
-    file.ends_with(".mcl") && !mgmt_site::document::is_graph_file(Path::new(file))
-}
-
-/// The failure for a program in the language of the original mgmt.
-fn other_language(file: &str) -> Failure {
-    let message = format!(
-        "{}: the languages of the original mgmt are not supported: write the graph in YAML. `mgmt explain graph` \
-         describes the format, and `mgmt init DIR` creates a starter graph. For Puppet code, use --puppet PATH",
-        Printable(file)
-    );
-    Failure::new(Exit::Usage, message)
-}
-
 /// Checks that a file is not a program in the language of the original mgmt.
 ///
 /// # Errors
 /// It is.
 pub fn check_language(file: &str) -> Result<(), Failure> {
-    if is_mcl(file) { Err(other_language(file)) } else { Ok(()) }
+    if !file.ends_with(".mcl") || mgmt_site::document::is_graph_file(Path::new(file)) {
+        return Ok(());
+    }
+    let message = format!(
+        "{}: the languages of the original mgmt are not supported: write the graph in YAML. `mgmt explain graph` \
+         describes the format, and `mgmt init DIR` creates a starter graph. For Puppet code, use --puppet PATH",
+        Printable(file)
+    );
+    Err(Failure::new(Exit::Usage, message))
 }
 
 /// The options for reading a graph.

@@ -196,12 +196,12 @@ fn a_member_without_the_needed_role_is_rejected() {
         }
         let transfer = agent.attached(FeedRequest::Direct(LeaderCall {
             is_proposal: false,
-            message: Bytes::from_static(br#"{"transfer":{"to":null}}"#),
+            message: Bytes::from_static(br#"{"v":2,"request":{"leader":{"transfer":{"to":null}}}}"#),
             deadline: WAIT_MAX,
         }));
         let answer = send_request(&mut stream, &agent.envelope(&scene.victim_identity), &transfer).await;
         let WireAnswer::LeaderAnswer { answer } = answer else { panic!("{answer:?}") };
-        assert_eq!(&answer[..], br#"{"no":"only an admin may transfer leadership"}"#);
+        assert_eq!(&answer[..], br#"{"v":2,"response":{"leader":{"no":"only an admin may transfer leadership"}}}"#);
     });
     let after = scene.victim.status().unwrap()["mesh"]["term"].as_u64().unwrap();
     assert_eq!((after, scene.field.leader()), (before, scene.victim.host.clone()), "the leader has changed");

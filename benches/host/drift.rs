@@ -40,11 +40,15 @@ pub(crate) fn repairs(bench: &BenchRun) -> Vec<Figure> {
 
     let [deleted, overwritten] =
         [(Damage::Delete, "deleted"), (Damage::Overwrite, "overwritten")].map(|(damage, what)| {
-            let (ours, name, floor) =
-                bench.race(count, &["no sync", "rename, then sync"], |contender| match contender {
-                    Contender::Binary(at) => time_repair(&sites[at].file(0), 0, damage),
-                    Contender::Floor(at) => time_repair(&guards[at].path, 0, damage),
-                });
+            // A missing file must be on disk before it gets its name.
+            let (floors, guards): (&[_], _) = match damage {
+                Damage::Delete => (&["sync, then rename"], &guards[1..]),
+                Damage::Overwrite => (&["no sync", "rename, then sync"], &guards[..]),
+            };
+            let (ours, name, floor) = bench.race(count, floors, |contender| match contender {
+                Contender::Binary(at) => time_repair(&sites[at].file(0), 0, damage),
+                Contender::Floor(at) => time_repair(&guards[at].path, 0, damage),
+            });
             Figure::new(format!("{what} file restored, held open, {note}"), FigureUnit::Millis, &ours)
                 .beside(name, floor)
         });
@@ -53,7 +57,7 @@ pub(crate) fn repairs(bench: &BenchRun) -> Vec<Figure> {
     std::thread::sleep(PROBE_INTERVAL);
     let ours: Vec<_> = agents.iter().map(|agent| median(&agent.repair_times(2 * count))).collect();
     let durable = Figure::new("damaged file restored and on disk, from the event", FigureUnit::Millis, &ours)
-        .beside("rename, then sync", median(&guards[1].repair_times(2 * count)));
+        .beside("rename and sync", median(&guards[1].repair_times(2 * count)));
     vec![deleted.target(FigureTarget::RatioAtMost(1.3)), overwritten, durable]
 }
 

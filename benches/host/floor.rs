@@ -79,7 +79,7 @@ fn check(directory: &Path, count: usize) {
 }
 
 /// Watches a directory and repairs its only file after every change. Prints the microseconds from each event to the end
-/// of its repair. `how` tells whether the file is synced after the rename.
+/// of its repair. `how` tells whether the file is synced: a missing one before the rename, any other after it.
 fn guard(directory: &Path, how: &str) {
     let inotify = init(CreateFlags::CLOEXEC).expect("an inotify instance");
     let flags = WatchFlags::DELETE | WatchFlags::CLOSE_WRITE | WatchFlags::MOVED_FROM | WatchFlags::MOVED_TO;
@@ -98,6 +98,9 @@ fn guard(directory: &Path, how: &str) {
         }
         let mut file = File::create(&new).expect("a file");
         file.write_all(want.as_bytes()).expect("space");
+        if how == "durable" && !path.exists() {
+            file.sync_all().expect("a disk");
+        }
         fs::rename(&new, &path).expect("a rename");
         if how == "durable" {
             file.sync_data().expect("a disk");

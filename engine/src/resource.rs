@@ -348,8 +348,8 @@ impl DriftParts {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removals {
     pub items: BTreeSet<String>,
-    /// The number of files that the repair adds. They offset removals, so that a rename does not count as a loss.
-    pub added: usize,
+    /// How many items do not count toward the limit. Each added file offsets a removal, so that a rename is no loss.
+    pub uncounted: usize,
     /// The number of items that could not be restored afterwards.
     pub without_backup: usize,
     /// Why the removal needs confirmation even below the limit.
@@ -584,6 +584,8 @@ impl Applied {
 /// What a repair or a refresh knows about its circumstances.
 #[derive(Debug, Clone)]
 pub struct ApplyContext {
+    /// The vertex that acts. `None` outside a graph, as in a rollback.
+    pub id: Option<crate::Id>,
     /// Why the resource was checked. Only [`Cause::Drift`] means that something outside mgmt changed a resource that
     /// was OK.
     pub cause: Cause,
@@ -610,6 +612,7 @@ impl ApplyContext {
     /// A context that is never stopped, for tests and one-off uses.
     pub fn for_cause(cause: Cause) -> Self {
         Self {
+            id: None,
             cause,
             is_unfinished: false,
             rank: 0,

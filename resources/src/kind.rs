@@ -9,7 +9,9 @@ use std::sync::{Arc, LazyLock};
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_host::HostServices;
 use mgmt_host::safety::removals::RemovalOwner;
+use mgmt_host::system::files::privacy::SiteAccess;
 
+use crate::privacy::FilePrivacy;
 use crate::traits::KindTraits;
 use crate::vocabulary::TimeUnit;
 
@@ -116,6 +118,12 @@ pub struct BuildContext<'a> {
     pub is_first_format: bool,
     /// Whether contents, commands and output have to stay out of logs and reports.
     pub sensitive: bool,
+    /// What other resources write into its file is known only in the second build.
+    pub privacy: &'a FilePrivacy,
+    /// Tells which sources are private. Without it, only the mode of a source counts.
+    pub site_access: Option<&'a Arc<SiteAccess>>,
+    /// Whether it has `state: absent`.
+    pub wants_absence: bool,
     /// Whether the resource may be changed together with others of its kind, where that saves work (`meta.autogroup`).
     pub autogroup: bool,
     /// The limit of `meta.removals`.
@@ -148,6 +156,9 @@ impl<'a> BuildContext<'a> {
             original_format: false,
             is_first_format: false,
             sensitive: false,
+            privacy: const { &FilePrivacy::NONE },
+            site_access: None,
+            wants_absence: false,
             autogroup: true,
             removals: None,
             graph_paths: &NO_PATHS,

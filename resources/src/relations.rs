@@ -2,6 +2,8 @@
 //!
 //! Automatic edges, conflicts and the limits of a purge follow from this. Must not know any kind.
 
+mod copied_tree;
+pub(crate) mod ignored_members;
 pub(crate) mod resolved_paths;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +20,10 @@ use mgmt_host::system::lines::pattern::EditedLines;
 use tokio::time::Instant;
 
 use crate::objects::DeclaredObjects;
-use crate::traits::KindTraits;
+use crate::privacy::DeclaredMode;
+use crate::traits::{KindTraits, Subject};
 
+pub use copied_tree::CopiedTree;
 use resolved_paths::{DeclaredPaths, LastResolution, ResolvedPaths};
 
 /// How a resource relates to the others of its graph. Automatic edges and conflicts are derived from this.
@@ -33,7 +37,8 @@ pub struct ResourceRelations {
     pub has_unknown_objects: bool,
     /// Whether no event tells of its drift, so that only its poll finds it.
     pub only_polled: bool,
-    /// The path that this resource owns, normalised, without a trailing slash. No other resource may own the same path.
+    /// The path that this resource owns, normalised, without a trailing slash. Only resources that
+    /// [fill one directory](Self::fills_directory_with) may own the same path.
     pub owns: Option<PathBuf>,
     /// Further paths that no other resource may own.
     pub also_owns: Vec<PathBuf>,
@@ -69,7 +74,8 @@ pub struct ResourceRelations {
     /// The directory from which it removes entries that no resource manages.
     pub purges: Option<PathBuf>,
     /// The directory whose members it copies into the one that it owns.
-    pub copies_from: Option<PathBuf>,
+    pub copied_tree: Option<Arc<CopiedTree>>,
+    pub declared_mode: DeclaredMode,
     /// Whether it leaves copies alone that somebody has edited.
     pub keeps_edited_copies: bool,
     /// Whether it changes members of the directory that it owns, so that it has to know the paths of other resources.
@@ -78,7 +84,7 @@ pub struct ResourceRelations {
     pub replaces_directory: bool,
     /// Whether it has to know the paths of other resources, to tell their work in its directory from that of people.
     pub shares_directory: bool,
-    /// Whether it decides the owner, group or mode of what is in the directory that it owns.
+    /// Whether it decides the owner, group or mode of all that is in the directory that it owns.
     pub decides_member_attributes: bool,
     /// The target of the symbolic link that it creates at `owns`, as the link has it.
     pub links_to: Option<PathBuf>,
@@ -213,6 +219,8 @@ impl Eq for OwnedState {}
 
 /// The type of a directory.
 pub(crate) const DIRECTORY: &str = "a directory";
+/// The decision on the mode of the directories in a tree.
+pub(crate) const DIRECTORY_MODE_DECISION: &str = "directory_mode";
 /// The type of a path that is removed.
 pub(crate) const NOTHING: &str = "nothing";
 
@@ -223,22 +231,27 @@ impl ResourceRelations {
         self.owns.iter().chain(edited).chain(&self.also_writes).map(PathBuf::as_path)
     }
 
+    /// The source of its copied tree.
+    pub fn copies_from(&self) -> Option<&PathBuf> {
+        self.copied_tree.as_ref().map(|tree| &tree.source)
+    }
+
     /// Hashes all that stays the same when a resource only wants other contents.
     pub fn hash_without_contents(&self, state: &mut impl Hasher) {
         #[rustfmt::skip]
         let Self {
             traits: _, objects: _, has_unknown_objects, only_polled, owns, also_owns, owned_state, writes, edited_file,
             also_writes, writes_into, mount_exemption, has_check, edits, exclusive_name, closed_to_exports, keeps,
-            purges, copies_from, manages_members, replaces_directory, shares_directory, decides_member_attributes,
+            purges, copied_tree: _, manages_members, replaces_directory, shares_directory, decides_member_attributes,
             links_to, uses, home, only_members, provides, wants, teardown, package, unread_environment, ticks,
             needs_refresh, acts_later, needs_mesh, health_map, keeps_edited_copies, tool_paths, login,
-            writes_in_place, secrecy,
+            writes_in_place, secrecy, declared_mode,
         } = self;
         (has_unknown_objects, only_polled, owns, also_owns, also_writes).hash(state);
         (writes_into, tool_paths, mount_exemption, has_check, exclusive_name, closed_to_exports).hash(state);
-        (keeps, purges, copies_from, keeps_edited_copies, manages_members, replaces_directory).hash(state);
+        (keeps, purges, self.copies_from(), keeps_edited_copies, manages_members, replaces_directory).hash(state);
         (shares_directory, decides_member_attributes, links_to, uses, home, login).hash(state);
-        (only_members, provides, wants, teardown, unread_environment).hash(state);
+        (only_members, provides, wants, teardown, unread_environment, declared_mode).hash(state);
         (ticks, needs_refresh, acts_later, needs_mesh, health_map, writes_in_place, secrecy).hash(state);
         (owned_state.as_ref().map(|it| it.entry_type), writes.is_some(), edits.is_some()).hash(state);
         (edited_file.as_ref().map(|it| &it.path), package.as_ref().map(|it| (&it.name, it.paths.len()))).hash(state);
@@ -266,6 +279,26 @@ impl ResourceRelations {
     /// Whether it removes or stops its thing.
     pub fn tears_down(&self) -> bool {
         self.teardown.is_some() || self.removes_path()
+    }
+
+    /// Whether both manage a directory into which they copy different trees, or only one of them copies a tree.
+    pub fn fills_directory_with(&self, other: &Self) -> bool {
+        let is_directory = |it: &Self| it.traits.subject == Subject::File && it.owns_directory();
+        is_directory(self) && is_directory(other) && self.copies_from() != other.copies_from()
+    }
+
+    /// Whether two resources that [fill one directory](Self::fills_directory_with) would undo each other's changes.
+    pub fn contradicts_in_directory(&self, other: &Self) -> bool {
+        let decides_for_other = |one: &Self, two: &Self| {
+            one.decides_member_attributes && (one.copied_tree.is_none() || two.decides_member_attributes)
+        };
+        if decides_for_other(self, other) || decides_for_other(other, self) {
+            return self.contradicts_owner(other.owned_state.as_ref());
+        }
+        let directory_mode = |it: &Self| {
+            it.copied_tree.as_ref().and(it.owned_state.as_ref())?.details.decisions().remove(DIRECTORY_MODE_DECISION)
+        };
+        directory_mode(self).zip(directory_mode(other)).is_some_and(|(own, others)| own != others)
     }
 
     /// Whether it cannot own an entry that another resource reaches by another path, and wants in that state.
@@ -296,6 +329,8 @@ pub enum DependencyKey {
     NearestParent(PathBuf),
     /// Everything that is provided directly inside this directory. Only wanted, never provided.
     ChildrenOf(PathBuf),
+    /// The resource that provides this directory without copying a tree into it. Only wanted, never provided.
+    DirectoryOf(PathBuf),
     /// The package that ships this path, or else the nearest directory above it. Only wanted, never provided. Wanting
     /// [`DependencyKey::NearestParent`] of a path implies it.
     PackageOf(PathBuf),
@@ -474,8 +509,10 @@ pub struct GraphPaths {
     pub written: BTreeSet<PathBuf>,
     /// The parts of files that resources manage.
     pub edited: Vec<EditedFile>,
-    /// The subset of `owned` whose members a resource copies, each with its source.
-    pub filled: BTreeMap<PathBuf, PathBuf>,
+    /// The subset of `owned` into which resources copy trees.
+    pub filled: BTreeMap<PathBuf, Vec<Arc<CopiedTree>>>,
+    /// The subset of `owned` that a resource manages as a directory, without copying a tree.
+    pub directories: BTreeSet<PathBuf>,
     /// The subset of `owned` in which a resource decides the owner, group or mode of all members.
     pub attributed: BTreeSet<PathBuf>,
     /// Paths that a resource uses or provides, with everything below them.
@@ -509,7 +546,11 @@ impl GraphPaths {
             self.written.extend(relations.owns.clone());
         }
         self.edited.extend(relations.edited_file.clone());
-        self.filled.extend(relations.owns.clone().zip(relations.copies_from.clone()));
+        match (&relations.owns, &relations.copied_tree) {
+            (Some(path), Some(tree)) => self.filled.entry(path.clone()).or_default().push(Arc::clone(tree)),
+            (Some(path), None) if relations.owns_directory() => _ = self.directories.insert(path.clone()),
+            _ => {}
+        }
         self.attributed.extend(relations.owns.clone().filter(|_| relations.decides_member_attributes));
         self.used.extend(relations.uses.iter().cloned());
         self.homes.extend(relations.home.clone());

@@ -280,8 +280,13 @@ fn build(
         let field = info.fields.iter().find(|field| field.name == name && fits(field.param_type));
         params.set(field.ok_or_else(|| format!("its kind no longer has the parameter `{name}`"))?.name, value);
     }
-    let context =
-        BuildContext { kind: Some(info), name: &declaration.name, original_name: &declaration.name, ..*context };
+    let context = BuildContext {
+        kind: Some(info),
+        name: &declaration.name,
+        original_name: &declaration.name,
+        wants_absence: params.is("state", "absent"),
+        ..*context
+    };
     let mut built = (info.build)(&mut params, &context).map_err(|problems| {
         problems.iter().map(|it| format!("{} {}", it.field, it.message)).collect::<Vec<_>>().join("; ")
     })?;

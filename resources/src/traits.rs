@@ -26,6 +26,8 @@ pub struct KindTraits {
     pub sharing: Sharing,
     /// The parameter that `template` fills.
     pub template_field: Option<&'static str>,
+    /// The parameters that it writes into its file, which stays private if they have a secret.
+    pub content_fields: &'static [&'static str],
     /// The parameters in which values of other hosts may stand. In a map, the keys may not.
     pub foreign_fields: &'static [&'static str],
     /// The parameters that may hold a secret, because no other user can read them in transit.
@@ -48,6 +50,7 @@ impl KindTraits {
         is_merged: false,
         sharing: Sharing::Never,
         template_field: None,
+        content_fields: &[],
         foreign_fields: &[],
         private_fields: &[],
         secret_fields: &[],

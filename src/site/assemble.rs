@@ -167,8 +167,9 @@ fn assemble_once(
     let kinds = KindTable { built_in: kinds, found: &found };
     let expansion = site.expand((options, host), known_exports, kinds, &mut problems);
     let expanded = problems.iter_mut().count();
-    let (builder, kept) =
-        (VertexBuilder { options, known_exports, host }, site.keeps_results.then_some(&mut site.kept_exports));
+    let site_access = Arc::clone(site.access(options));
+    let builder = VertexBuilder { options, known_exports, host, site_access: Some(&site_access) };
+    let kept = site.keeps_results.then_some(&mut site.kept_exports);
     let mut assembled = assemble_plain((&expansion, kept), &builder, kinds, problems);
     (assembled.updater.trail, assembled.updater.kinds) = (site.trail.take(), found);
     expansion.hide_secrets(&mut assembled.problems, expanded);

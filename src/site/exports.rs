@@ -57,6 +57,8 @@ pub struct ExportedResource {
     pub sensitive: bool,
     /// Its position in the file.
     pub location: SourceLocation,
+    /// Tells whether its source is private.
+    pub site_access: Option<std::sync::Arc<mgmt_host::system::files::privacy::SiteAccess>>,
 }
 
 impl ExportedResource {

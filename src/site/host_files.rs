@@ -1,11 +1,11 @@
 //! The files of this host that one expansion reads with `file(PATH)`, or asks for with `exists(PATH)`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::files::privacy::SiteAccess;
 use mgmt_host::system::paths::resolver;
 use parking_lot::Mutex;
 
@@ -54,6 +54,11 @@ impl HostFiles {
         }
     }
 
+    /// The texts of the private files that were read so far.
+    pub(super) fn private_texts(&self) -> Vec<Arc<str>> {
+        self.read.lock().values().flatten().filter(|file| file.is_private).map(|file| Arc::clone(&file.text)).collect()
+    }
+
     pub(super) fn count(&self) -> usize {
         self.read.lock().len() + self.asked.lock().len()
     }
@@ -98,12 +103,8 @@ fn read(path: &Path, site: &Path) -> HostFileResult {
     let bytes = document::read_opened(resolver::open_file(path))
         .map_err(|problem| if path.is_dir() { "is a directory".to_owned() } else { problem.message })?;
     let text = document::decode(&bytes).map_err(|problem| problem.message)?;
-    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|metadata| metadata.mode() & bit != 0);
-    let is_public = |real: PathBuf| {
-        allows(&real, 0o004)
-            && real.ancestors().skip(1).all(|directory| site.starts_with(directory) || allows(directory, 0o001))
-    };
-    Ok(HostFileText { text: without_last_newline(&text), is_private: !path.canonicalize().is_ok_and(is_public) })
+    let is_private = path.canonicalize().map_or(true, |real| SiteAccess::public(site).is_private(&real));
+    Ok(HostFileText { text: without_last_newline(&text), is_private })
 }
 
 fn without_last_newline(text: &str) -> Arc<str> {

@@ -21,6 +21,7 @@ mod destructive_commands;
 mod etcd;
 mod examples;
 mod exchange;
+mod files;
 mod fuzz_corpora;
 mod interface;
 mod invalid_graphs;

@@ -26,7 +26,9 @@ pub(super) enum ActionStep {
 pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<ActionStep> {
     let ActionJob { action, resource, repair, stop, lease, timeout } = job;
     let ScheduledAction { cause, fence, is_unfinished, rank, reverted_drift_age, follows_update, .. } = action;
+    let id = (action.kind != ActionKind::Check).then(|| resource.id.clone());
     let context = move || ApplyContext {
+        id,
         cause,
         is_unfinished,
         rank,

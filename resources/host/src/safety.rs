@@ -5,6 +5,7 @@
 pub mod change;
 pub mod data_records;
 pub mod failed_jobs;
+pub mod file_records;
 pub mod held_change;
 pub mod mounts;
 pub mod open_writers;
@@ -33,6 +34,7 @@ pub struct Safeguards {
     /// The copies of replaced files.
     pub undo: Option<undo::UndoStore>,
     pub secret_edits: Option<secret_edits::SecretEdits>,
+    pub file_records: file_records::FileRecords,
     /// The scheduled jobs whose last run failed.
     pub failed_jobs: Option<failed_jobs::FailedJobs>,
     /// Everything that repairs change while a deploy is on trial.
@@ -62,6 +64,7 @@ impl Safeguards {
             data_records: None,
             undo: None,
             secret_edits: None,
+            file_records: file_records::FileRecords::default(),
             failed_jobs: None,
             restore_point: restore_point::RestorePoint::default(),
             mounts: mounts::ExpectedMounts::new(machine),
@@ -86,6 +89,7 @@ impl Safeguards {
             data_records: Some(data_records::DataRecords::in_directory(directory)),
             undo: Some(undo::UndoStore::in_directory(directory)),
             secret_edits: Some(secret_edits::SecretEdits::in_directory(directory)),
+            file_records: file_records::FileRecords::in_directory(directory),
             failed_jobs: Some(failed_jobs::FailedJobs::in_directory(directory)),
             ..Self::new(machine)
         }

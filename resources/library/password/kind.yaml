@@ -16,7 +16,6 @@ example: |
     password:
     - path: /etc/shop/database-password
       group: www-data
-      mode: '0640'
 parameters:
   path:
     type: path
@@ -43,7 +42,7 @@ parameters:
     match: '[^\x00-\x20:+-][^\x00-\x1f:]*'
   mode:
     type: text
-    doc: The permissions, as four octal digits. New files default to 0600.
+    doc: The permissions, as four octal digits. New files default to 0600, or to 0640 with `group`.
     match: '0[0-7]{3}'
 needs:
   users: [$p_owner]

@@ -22,7 +22,7 @@ mod walk;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,10 +31,9 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
-use mgmt_host::safety::change::Keep;
 use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::safety::undo::NO_UNDO;
-use mgmt_host::safety::undo::displaced::DisplacedRoom;
+use mgmt_host::safety::undo::room::{BackupMethod, BackupRoom};
 use mgmt_host::system::accounts::editing::{PlannedAccount, fail_or_unknown};
 use mgmt_host::system::checksum::{Checksum, ChecksumCache, FileStamp, short_digest};
 use mgmt_host::system::paths::resolver;
@@ -221,14 +220,15 @@ impl Archive {
         short_digest(self.source.file_name().unwrap_or_default().as_encoded_bytes())
     }
 
-    /// How many of the foreign files in this tree can be kept.
-    fn room_for_backups(&self, tree: BorrowedFd<'_>) -> io::Result<DisplacedRoom> {
-        self.host.safety.undo.as_ref().map_or(Ok(DisplacedRoom::Disabled), |store| store.displaced().room_for(tree))
+    /// How many of the foreign files in this directory can be kept.
+    fn room_for_backups(&self, directory: &Path) -> io::Result<BackupRoom> {
+        let store = self.host.safety.undo.as_ref();
+        store.map_or(Ok(BackupRoom::Disabled), |store| store.room_for(directory, BackupMethod::Link))
     }
 
     fn foreign_files(&self, target: &TargetDir, known: &mut KnownChecksums) -> Result<ForeignFiles, Fault> {
         let found =
-            target.open().and_then(|top| ForeignFiles::find(top.as_fd(), self.room_for_backups(top.as_fd())?, known));
+            target.open().and_then(|top| ForeignFiles::find(top.as_fd(), self.room_for_backups(target.path())?, known));
         found.map_err(|error| Fault::path("look for added and changed files in", target.path(), error))
     }
 
@@ -253,16 +253,13 @@ impl Archive {
 
     fn assess_loss(&self, target: &TargetDir, drift: &mut Drift, context: &CheckContext) -> Result<(), Fault> {
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
-        if self.force && !is_plan {
-            return Ok(());
-        }
         let foreign = self.foreign_files(target, &mut drift.known_checksums)?;
-        drift.removals = (!self.force).then(|| foreign.removals(target.path()));
+        drift.removals = Some(foreign.removals(target.path(), self.force));
         if is_plan {
-            let is_backed_up = drift.reason != UnpackReason::ForeignFiles && foreign.are_recoverable();
+            let is_backed_up = foreign.are_recoverable();
             let all = foreign.names();
             drift.loss = list_names(&all).map(|names| ForeignLoss { names, count: all.len(), is_backed_up });
-            let refusal = match self.host.safety.tree_refusal(target.path(), Keep::by_sensitivity(self.sensitive)) {
+            let refusal = match self.host.safety.tree_refusal(target.path(), self.sensitive) {
                 Some(_) if self.sensitive && is_backed_up => {
                     Some("the archive's own files are sensitive, and get no backup")
                 }
@@ -426,18 +423,18 @@ fn unpack_members(
     archive: impl Read + Seek,
     mut tree: TreeWriter,
     bytes_max: u64,
-    (strip, drop): (usize, bool),
-    setuid: bool,
+    declared: &Archive,
     stop: &StopSignal,
 ) -> Result<TreeWriter, Fault> {
     let stop = stop.clone();
     let limit = ReadLimit::new(bytes_max, move || stop.urgency() != Urgency::None);
-    let mut checker = MemberChecker::new(strip, setuid);
+    let mut checker = MemberChecker::new(declared.strip, declared.setuid);
+    checker.lets_group_write = declared.group.is_some();
     format::read_members(archive, &limit, &mut |raw, contents| match checker.check(raw)? {
         Some(member) => tree.write_member(&member, contents),
         None => Ok(()),
     })?;
-    if !drop {
+    if !declared.drop {
         checker.check_nothing_skipped()?;
     }
     Ok(tree)

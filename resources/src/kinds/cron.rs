@@ -60,6 +60,8 @@ struct Cron {
     job: Option<CronJob>,
     timer: FileResource,
     service: FileResource,
+    /// Exists only for a sensitive job.
+    script: FileResource,
     host: HostRef,
     schedule_validated: ScheduleValidated,
 }
@@ -90,6 +92,7 @@ struct UnitChanges {
 struct Drift {
     timer: Option<file::FileDrift>,
     service: Option<file::FileDrift>,
+    script: Option<file::FileDrift>,
     changes: UnitChanges,
     /// In a plan: how the runs differ from those of cron, and which other jobs run the command.
     remarks: Vec<String>,
@@ -98,7 +101,7 @@ struct Drift {
 impl fmt::Display for Drift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
-        for (name, drift) in [("timer", &self.timer), ("service", &self.service)] {
+        for (name, drift) in [("timer", &self.timer), ("service", &self.service), ("script", &self.script)] {
             parts.extend(drift.as_ref().map(|drift| format!("{name}: {drift}")));
         }
         let UnitChanges { reload, enable, disable, start, stop } = self.changes;
@@ -121,11 +124,16 @@ impl mgmt_engine::resource::Drift for Drift {
     }
 
     fn written_files(&self) -> Vec<mgmt_engine::resource::WrittenFile> {
-        self.timer.iter().chain(&self.service).filter_map(file::FileDrift::as_written_file).collect()
+        self.timer
+            .iter()
+            .chain(&self.service)
+            .chain(&self.script)
+            .filter_map(file::FileDrift::as_written_file)
+            .collect()
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        self.timer.iter().chain(&self.service).flat_map(file::FileDrift::planned_effects).collect()
+        self.timer.iter().chain(&self.service).chain(&self.script).flat_map(file::FileDrift::planned_effects).collect()
     }
 }
 
@@ -224,7 +232,7 @@ impl Cron {
 
     async fn repair(&self, drift: Drift, context: &ApplyContext) -> Result<&'static str, Fault> {
         let (manager, timer) = (self.manager(), self.unit_name("timer"));
-        let Drift { timer: timer_file, service: service_file, changes, .. } = drift;
+        let Drift { timer: timer_file, service: service_file, script: script_file, changes, .. } = drift;
         keep_unit_state(&self.host, false, &timer).await?;
         let changed = timer_file.is_some();
         if changed || changes.stop {
@@ -248,7 +256,7 @@ impl Cron {
             ignore_missing(std::fs::remove_file(&stamp)).map_err(|error| Fault::path("remove", &stamp, error))?;
         }
         let mut has_changed = changes.stop || changes.disable || is_renewed;
-        for (file, drift) in [(&self.timer, timer_file), (&self.service, service_file)] {
+        for (file, drift) in [(&self.script, script_file), (&self.timer, timer_file), (&self.service, service_file)] {
             if let Some(drift) = drift {
                 file.apply(drift, context).await.map_err(|fault| fault.after_change(has_changed))?;
                 has_changed = true;
@@ -314,8 +322,8 @@ impl Resource for Cron {
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let link = Path::new(UNIT_DIRECTORY).join(TIMERS_WANTS_DIR).join(self.unit_name("timer"));
-        let files =
-            (self.timer.watch(signal)?, self.service.watch(signal)?, self.host.watches.watch_path(&link, signal)?);
+        let link = self.host.watches.watch_path(&link, signal)?;
+        let files = (self.timer.watch(signal)?, self.service.watch(signal)?, self.script.watch(signal)?, link);
         let units = (
             self.manager().subscribe(&self.unit_name("timer"), signal),
             self.manager().subscribe(&self.unit_name("service"), signal),
@@ -337,8 +345,8 @@ impl Resource for Cron {
         if let Err(fault) = self.check_user().await {
             return editing::fail_or_unknown(context, fault);
         }
-        let mut files = [None, None];
-        for (file, file_drift) in [&self.timer, &self.service].into_iter().zip(&mut files) {
+        let mut files = [None, None, None];
+        for (file, file_drift) in [&self.timer, &self.service, &self.script].into_iter().zip(&mut files) {
             *file_drift = match file.check(context).await? {
                 CheckResult::Converged => None,
                 CheckResult::Drifted(drift) => Some(drift),
@@ -346,7 +354,7 @@ impl Resource for Cron {
                 CheckResult::Deferred(awaited) => return Ok(CheckResult::Deferred(awaited)),
             };
         }
-        let [timer, service] = files;
+        let [timer, service, script] = files;
         if let Some(job) = self.job.as_ref().filter(|_| timer.is_some()) {
             self.validate_schedule(job).await?;
         }
@@ -362,7 +370,7 @@ impl Resource for Cron {
         }
         let schedule = self.job.as_ref().map(|job| &job.schedule);
         let changes = unit_changes(schedule, changed, &timer_unit, &service_unit);
-        if !changed && changes == UnitChanges::default() {
+        if !changed && script.is_none() && changes == UnitChanges::default() {
             return Ok(self
                 .report(&service_unit, context.purpose)
                 .await?
@@ -376,7 +384,7 @@ impl Resource for Cron {
             remarks.extend(self.difference_from_cron());
             remarks.extend(self.report_duplicates().await?.map(|report| report.to_string()));
         }
-        Ok(CheckResult::Drifted(Drift { timer, service, changes, remarks }))
+        Ok(CheckResult::Drifted(Drift { timer, service, script, changes, remarks }))
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -11,8 +11,11 @@ mod desired;
 mod drift;
 pub(crate) mod edited;
 mod entry_ref;
+mod exposure;
 mod fields;
 mod forecast;
+mod last_access;
+mod losses;
 mod modes;
 mod other_resources;
 mod remove;
@@ -28,21 +31,19 @@ mod tests;
 mod tree;
 mod write;
 
-use std::cell::LazyCell;
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Fault, FaultEffect, PlannedEffect,
     PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::safety::removals::RemovalOwner;
-use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::files::FileStamp;
+use mgmt_host::system::files::privacy::OTHERS_READ;
 use mgmt_host::system::packages::is_package_configuration;
 use mgmt_host::system::paths::resolver::{self, ResolveError, ResolvedEntry};
 use mgmt_host::system::watches::FileWatchGuard;
@@ -59,14 +60,13 @@ use crate::kinds::file::check::{CheckMemory, FileCheck, FileCheckError, PathFore
 use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::{DesiredContents, SourceVersion};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
-use crate::kinds::file::drift::FileRepair;
 use crate::kinds::file::entry_ref::EntryRef;
+use crate::kinds::file::exposure::Exposed;
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::security::WantedSecurity;
-use crate::kinds::file::tree::TreeAction;
-use crate::kinds::file::tree::removals::PlannedPurge;
 use crate::kinds::file::tree::watched::WatchedTree;
+use crate::privacy::FilePrivacy;
 use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
@@ -87,6 +87,7 @@ pub static INFO: KindInfo = KindInfo {
         subject: Subject::File,
         template_field: Some("content"),
         is_merged: true,
+        content_fields: &["content"],
         foreign_fields: &["content"],
         private_fields: &["source", "fragments"],
         ..KindTraits::RESTORED
@@ -103,7 +104,7 @@ A missing file is created if you set `state: exists`, or provide contents with `
 
 mgmt writes a temporary file in the same directory, sets its owner and mode, and renames it over the old file. Readers
 never see a partial file. The old file's ACL, SELinux label and user extended attributes are preserved. Unless
-`durable` is false, mgmt syncs the file to disk before reporting success.
+`durable` is false, mgmt syncs a new file to disk before it gets its name, and any change before reporting success.
 
 A container that bind-mounts a single file keeps seeing the old file after a rename. Set `unsafe_writes: true` to
 overwrite the file in place instead. `mgmt undo` and rollbacks then keep its inode too. A reader may see a partly written
@@ -130,11 +131,23 @@ never takes over another user's symlink, unless the resource declares that symli
 
 ## Permissions
 
-Without `mode`, a new copy of `source` gets the source's permissions, minus write access for the group and others.
-With `recurse`, so does an existing entry that has its world-writable source's permissions. Sticky directories keep
-their write access. Any other existing file keeps its permissions, but becomes executable if the source is executable.
-When mgmt copies a private source over a world-readable file, the plan and the log warn you to set `mode`. A plan shows
-a file's contents only if the file is world-readable.
+Without `mode`, an existing file keeps its permissions, but becomes executable if its source is. A new path gets:
+
+- the mode, owner and group that mgmt last saw there, if someone has deleted it;
+- for a copy, the source's permissions, minus write access for the group and others, except in a sticky directory;
+- otherwise 0644, or 0755 for a directory.
+
+With `recurse`, an existing copy that has its world-writable source's permissions loses that write access too.
+
+## Secrets and private sources
+
+A `source` or `template` is private if fewer users can read it than the graph file. Its parent directories count. A new
+file with a secret or a private source is never world-readable: it gets 0600, or 0640 with `group`.
+
+mgmt refuses to write such contents into an existing world-readable file. Declare its `mode`, in this resource or in
+another one for the same path. If the file already has them, mgmt still repairs it, and the host is WARNING.
+
+A plan shows a file's contents only if all users can read both the file and its source.
 
 ## ACLs, capabilities and SELinux
 
@@ -152,7 +165,9 @@ a user could substitute another program, which would get the capabilities.
 ## Copying directories recursively
 
 With `recurse`, mgmt copies the files, directories and symlinks in `source`, up to 200 levels deep. `owner`, `group`
-and `mode` apply to everything in the destination, copied or not.
+and `mode` apply to the copies, and to the directories that mgmt created. Other files keep their mode and owner. So does
+a directory that already existed, including the destination, except that it gets `directory_mode`. With `purge` or
+`all_entries`, or without `source`, all three apply to the whole destination.
 
 A symbolic mode works like `chmod -R`: `u=rwX,go=rX` lets everyone read without making files executable. An octal mode
 such as `0775` is meant for directories, so files may get fewer permissions. A file gets the execute bits only if it is
@@ -160,8 +175,13 @@ already executable, and never gains write access for the group or others. If the
 file or subdirectory, mgmt grants them none: with `mode: '0755'`, a 0600 file stays 0600. If you set `directory_mode`,
 directories get exactly `directory_mode` and files get exactly `mode`.
 
-`recurse` skips paths that have their own `file` resource, and the home directories of `user` resources. It also skips a
-subdirectory if another resource copies files into it, or sets the owner or mode of its contents.
+`recurse` skips paths that have their own `file` resource, and the home directories of `user` resources. It does not set
+the owner or mode inside a subdirectory where another resource does.
+
+Several resources can copy into one directory. To set that directory's own owner and mode, declare it once more, without
+`source`. If two sources have the same file, the one with the deeper destination wins; with the same destination, the
+files must be equal. Nothing is copied from above into a directory that has its own `source` and `purge`. A resource
+without a `name` that shares its directory is named `PATH from SOURCE`, and an edge to `file[PATH]` reaches all of them.
 
 mgmt copies a missing directory again at once, so replacing it with two `mv` commands fails. Run `mgmt pause PATH`
 first, or swap it in one step with `mv --exchange` (coreutils 9.5 or later).
@@ -173,9 +193,14 @@ default configuration.
 
 A purge keeps any path that another resource manages or uses, even through a symlink. This covers files edited by
 `line`, a `user`'s home, mount points, `archive` directories, an `exec`'s `creates` path, and `source` and `fragments`
-files. A purge also keeps the unit files, drop-ins and symlinks of `svc` and `cron` resources. Home, mount point and
-`archive` directories are protected only when you purge a directory above them. For example, `purge` on a user's home,
-or on a directory inside it, deletes everything there that no resource declares, uses or copies.
+files. A purge also keeps the unit files, drop-ins and symlinks of `svc` and `cron` resources.
+
+A directory with its own resource, such as `uploads/` in a purged document root, keeps its contents. To purge it too,
+give that resource `recurse` and `purge`. Likewise, `purge` on a user's home, or on a directory inside it, deletes
+everything there that no resource declares, uses or copies.
+
+mgmt backs up what it purges. A purge of more than 20 files waits for `mgmt confirm` (see `meta.removals`), and so does
+one that cannot back up a file.
 
 mgmt never copies, purges or changes paths that match `ignore` or lie deeper than `depth`. If a directory contains such
 a path, a purge keeps the directory and deletes the rest of its contents.
@@ -196,9 +221,9 @@ outside it. mgmt does not follow symlinks there. If the directory is missing, th
 Watches `path`, `source` and `fragments`. With `recurse`, a change in the directory makes mgmt check only the changed
 entries. A poll, `mgmt recheck` or a notification checks the whole tree. A notification has no other effect.",
     undo: "\
-`mgmt undo PATH` restores a file that mgmt replaced or removed, unless the resource is `sensitive` or the file exceeds
-the undo limits (by default 1 MiB). A rollback restores files, directories and symlinks with their owners and modes, and
-removes any that the deploy added.",
+`mgmt undo PATH` restores a file that mgmt replaced or removed, unless the resource is `sensitive`, or mgmt wrote the
+file itself and it is large (by default, over 1 MiB). A rollback restores files, directories and symlinks with their
+owners and modes, and removes any that the deploy added.",
     example: "\
 resources:
   file:
@@ -234,6 +259,7 @@ resources:
         "depth",
         "ignore",
         "skip_managed",
+        "all_entries",
         "source_modes",
         "keep_directories",
         "durable",
@@ -250,6 +276,8 @@ pub(crate) struct FileResource {
     flags: SharedFlags,
     /// Only for a purge.
     removal_owner: Option<Arc<RemovalOwner>>,
+    /// The resource, as `kind[name]`, if it writes a secret into a part of the file.
+    secret_writer: Option<Arc<str>>,
     configures_packages: bool,
 }
 
@@ -294,17 +322,17 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 
+/// Whether this value of `mode` lets all users read a file.
+pub fn lets_all_read(mode: &str) -> bool {
+    modes::FileMode::parse(mode).is_ok_and(|mode| mode.bits(0, false) & OTHERS_READ != 0)
+}
+
 /// The file or directory that a resource manages, if its mode keeps other users out.
 pub fn closed_path(resource: &mgmt_engine::dyn_resource::AnyResource) -> Option<&Path> {
     let desired = &(&**super::common::file_readers::unwrapped(resource) as &dyn std::any::Any)
         .downcast_ref::<FileResource>()?
         .desired;
-    let is_closed = match desired.entry_type {
-        DesiredType::Directory(_) => desired.new_mode() & 0o001 == 0,
-        DesiredType::File(_) => desired.mode.is_some() && desired.new_mode() & 0o004 == 0,
-        _ => false,
-    };
-    is_closed.then_some(&desired.path)
+    desired.is_closed().then_some(&desired.path)
 }
 
 impl FileResource {
@@ -341,6 +369,7 @@ impl FileResource {
             params.set("content", ParamValue::Bytes(contents));
             params.set("mode", ParamValue::Text(mode.to_owned()));
         }
+        let context = &BuildContext { privacy: &FilePrivacy::NONE, ..*context };
         desired::parse_spec(&mut params, context).map(|(desired, _)| Self::new(desired, context))
     }
 
@@ -348,7 +377,10 @@ impl FileResource {
         let host = HostRef(Arc::clone(context.host));
         let removal_owner = desired.purge.then(|| Arc::new(context.removal_owner("file")));
         let configures_packages = is_package_configuration(&desired.path);
-        Self { removal_owner, configures_packages, desired: Arc::new(desired), host, flags: SharedFlags::default() }
+        let secret_writer = (desired.is_edit && desired.privacy.secrets.is_some())
+            .then(|| format!("{}[{}]", context.kind.map_or("", |kind| kind.name), context.name).into());
+        let flags = SharedFlags::default();
+        Self { removal_owner, secret_writer, configures_packages, desired: Arc::new(desired), host, flags }
     }
 }
 
@@ -421,6 +453,7 @@ impl Resource for FileResource {
         match &mut result {
             CheckResult::Converged => *self.flags.0.copied_source.lock() = source,
             CheckResult::Drifted(drift) => {
+                self.refuse_exposure(drift)?;
                 drift.has_same_source = source.is_some() && source == *self.flags.0.copied_source.lock();
             }
             CheckResult::Unknown(_) | CheckResult::Deferred(_) => {}
@@ -429,7 +462,13 @@ impl Resource for FileResource {
             && context.purpose == Purpose::Converge
             && self.flags.0.sync_pending.load(Ordering::Relaxed)
         {
-            return Ok(CheckResult::Drifted(FileDrift::sync_pending(&self.desired)));
+            return Ok(CheckResult::Drifted(FileDrift::sync_pending(self)));
+        }
+        if matches!(result, CheckResult::Converged)
+            && !self.desired.is_edit
+            && let Some(warning) = self.exposure_warning(self.keeps_records(context))?
+        {
+            return Ok(CheckResult::Deferred(warning));
         }
         forecast::after_package(&self.desired, &self.host, result, context)
     }
@@ -442,7 +481,8 @@ impl Resource for FileResource {
         // Set before the repair and cleared after it. If the repair fails in between, the next check makes up for the
         // sync.
         let was_pending = self.flags.0.sync_pending.swap(self.desired.durable, Ordering::Relaxed);
-        let has_empty_source = drift.removals.as_ref().is_some_and(|removals| removals.confirmation_reason.is_some());
+        let has_empty_source = drift.has_empty_source;
+        let exposed_members = drift.exposed_members.clone();
         let drift = FileDrift { compared: self.flags.0.compared.get().cloned(), ..drift };
         let applied = self.repair(drift, context).await.inspect_err(|fault| {
             if fault.effect() == FaultEffect::Untouched {
@@ -454,11 +494,23 @@ impl Resource for FileResource {
         if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| has_empty_source) {
             guard.set_had_files(&self.desired.path, false);
         }
-        Ok(applied)
+        if self.desired.is_edit {
+            return Ok(applied);
+        }
+        for path in &exposed_members {
+            self.host.safety.file_records.set_exposed(path, "", FileStamp::of(path));
+        }
+        let warning = exposed_members.first().map(|path| Exposed::PrivateSource.warning(path));
+        Ok(exposure::with_warning(applied, warning.or(self.exposure_warning(true)?)))
     }
 }
 
 impl FileResource {
+    /// Whether a check may update what mgmt remembers about the path.
+    fn keeps_records(&self, context: &CheckContext) -> bool {
+        context.purpose == Purpose::Converge && !self.host.noop
+    }
+
     /// `None` unless the file is a copy of a local source, and the agent may revert drift in it.
     fn source_version(&self) -> Option<SourceVersion> {
         match &self.desired.entry_type {
@@ -490,8 +542,9 @@ impl FileResource {
         // A remote file changes without events, and each edit wants other contents.
         let may_remember = context.purpose == Purpose::Converge && !self.desired.slow && !self.desired.is_edit;
         let epoch = context.watch_epoch.filter(|_| may_remember);
+        let keeps_records = self.keeps_records(context);
         if !self.desired.slow {
-            let memory = CheckMemory { epoch, ..CheckMemory::default() };
+            let memory = CheckMemory { epoch, keeps_records, ..CheckMemory::default() };
             match self.file_check(ids, security.clone(), forecast, memory, warn, false)?.run() {
                 Ok(result) => return Ok(result),
                 Err(FileCheckError::Fault(fault)) => return Err(fault),
@@ -502,7 +555,8 @@ impl FileResource {
         let check = move || {
             let tree = this.flags.0.tree.lock().upgrade();
             let memory = epoch.map(|epoch| this.check_memory(epoch, tree.as_deref())).unwrap_or_default();
-            this.file_check(ids, security, forecast, CheckMemory { plan_start, ..memory }, warn, true)?.run()
+            this.file_check(ids, security, forecast, CheckMemory { plan_start, keeps_records, ..memory }, warn, true)?
+                .run()
         };
         run_blocking(check).await?.map_err(|error| match error {
             FileCheckError::Fault(fault) => fault,
@@ -559,9 +613,10 @@ impl FileResource {
             PathForecast::Present => ParentDir::open(&self.desired)?,
             PathForecast::NewParent | PathForecast::NewAncestor(_) => ParentDir::PLANNED,
         };
-        let (desired, kept_directory_logged) = (&self.desired, &self.flags.0.kept_directory_logged);
         Ok(FileCheck {
-            desired,
+            desired: Arc::clone(&self.desired),
+            declared: &self.desired,
+            declared_ids: ids,
             parent_dir,
             host: &self.host,
             ids,
@@ -569,7 +624,7 @@ impl FileResource {
             forecast,
             may_block,
             warn,
-            kept_directory_logged,
+            kept_directory_logged: &self.flags.0.kept_directory_logged,
             memory,
         })
     }
@@ -577,7 +632,7 @@ impl FileResource {
     fn check_memory<'a>(&'a self, epoch: u64, tree: Option<&'a WatchedTree>) -> CheckMemory<'a> {
         let tree = tree.map(WatchedTree::begin_check);
         let contents = self.flags.0.compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
-        CheckMemory { epoch: Some(epoch), plan_start: None, tree, contents: Some(contents) }
+        CheckMemory { epoch: Some(epoch), tree, contents: Some(contents), ..CheckMemory::default() }
     }
 
     async fn wanted_security(&self) -> Result<Option<Arc<WantedSecurity>>, Fault> {
@@ -628,6 +683,13 @@ impl FileResource {
         }
         match planned.effect_on(&desired.path) {
             None => Ok(PathForecast::Present),
+            Some((changed_path, effect, resource)) if changed_path == desired.path && desired.has_own_resource() => {
+                match effect {
+                    PlannedEffect::Directory => Ok(PathForecast::NewParent),
+                    PlannedEffect::File => Ok(PathForecast::Present),
+                    _ => unknown(resource),
+                }
+            }
             Some((changed_path, PlannedEffect::Directory, _)) if changed_path == desired.parent() => {
                 Ok(PathForecast::NewParent)
             }
@@ -638,103 +700,5 @@ impl FileResource {
             }
             Some((_, _, resource)) => unknown(resource),
         }
-    }
-}
-
-/// A purge waits this long for further files to remove, at most [`STEADY_ROUNDS_MAX`] times.
-const STEADY_TIME: Duration = Duration::from_millis(50);
-const STEADY_ROUNDS_MAX: usize = 20;
-
-/// Finds what a repair would lose.
-impl FileResource {
-    /// Checks again while the removals grow. Otherwise a purge would follow an `rm` of its source in steps below the limit.
-    async fn check_until_steady(
-        &self,
-        context: &CheckContext,
-        forecast: PathForecast,
-    ) -> Result<CheckResult<FileDrift>, Fault> {
-        let guard = self.host.safety.removals.as_ref().zip(self.removal_owner.as_ref());
-        let may_hold = guard.is_some_and(|(guard, owner)| {
-            self.desired.entry_type.sources().next().is_some()
-                || guard.limit_for(owner).is_some_and(|limit| limit < u32::MAX)
-        });
-        let (mut rounds_left, mut known) =
-            (if may_hold && context.cause == Cause::Drift { STEADY_ROUNDS_MAX } else { 0 }, 0);
-        loop {
-            let result = self.check_path(context, forecast).await?;
-            let CheckResult::Drifted(drift) = &result else { return Ok(result) };
-            let removals = drift.steps.iter().filter(|step| matches!(step.action, TreeAction::Remove)).count();
-            if removals <= known || rounds_left == 0 {
-                return Ok(result);
-            }
-            (rounds_left, known) = (rounds_left - 1, removals);
-            tokio::time::sleep(STEADY_TIME).await;
-        }
-    }
-
-    /// Adds to a drift what its repair would remove, and what could not be undone.
-    async fn with_losses(
-        &self,
-        mut result: CheckResult<FileDrift>,
-        context: &CheckContext,
-    ) -> Result<CheckResult<FileDrift>, Fault> {
-        let is_plan = context.purpose != Purpose::Converge || self.host.noop;
-        let has_restore_point = context.has_restore_point;
-        if let CheckResult::Drifted(drift) = &mut result
-            && is_plan
-        {
-            drift.undo_refusal = self.undo_refusal(drift).filter(|_| !has_restore_point);
-            let loss = drift.undo_refusal.map(|why| format!("{}: {why}", mgmt_host::safety::undo::NO_UNDO));
-            drift.remark = loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
-        }
-        if !self.desired.purge {
-            return Ok(result);
-        }
-        let Self { desired, host, .. } = self.clone();
-        run_blocking(move || {
-            let steps = match &result {
-                CheckResult::Drifted(drift) => &drift.steps[..],
-                CheckResult::Converged => &[],
-                CheckResult::Unknown(_) | CheckResult::Deferred(_) => return Ok(result),
-            };
-            let source = desired.entry_type.sources().next();
-            let purge = PlannedPurge { root: &desired.path, source, steps, sensitive: desired.sensitive };
-            if let (Some(removals), CheckResult::Drifted(drift)) = (purge.removals(&host.safety, is_plan)?, &mut result)
-            {
-                let remark =
-                    format!("; {} of the removals {}", removals.without_backup, mgmt_host::safety::undo::NO_UNDO);
-                drift.remark.extend((removals.without_backup > 0 && !has_restore_point).then_some(remark));
-                drift.removals = Some(Box::new(removals));
-            }
-            Ok(result)
-        })
-        .await?
-    }
-
-    /// Why the undo store would not keep all that the repair replaces.
-    fn undo_refusal(&self, drift: &FileDrift) -> Option<&'static str> {
-        let store = self.host.safety.undo.as_ref()?;
-        let is_secret = || self.desired.sensitive || store.is_secret(&self.desired.path);
-        let change = LazyCell::new(|| UndoChange::preview((!is_secret()).then_some(store)));
-        let own = drift.replaced_file().filter(|_| drift.repair != FileRepair::Attributes);
-        let members = drift.steps.iter().filter_map(|step| match &step.action {
-            TreeAction::Copy { replaces, .. } => replaces.as_ref(),
-            _ => None,
-        });
-        let mut refusal = members.chain(own).find_map(|file| change.refusal(file.st_size.unsigned_abs()));
-        let replaced_members =
-            drift.steps.iter().filter(|step| step.remove_first).map(|step| self.desired.path.join(&step.path));
-        for removed in drift.removes_directory().then(|| self.desired.path.clone()).into_iter().chain(replaced_members)
-        {
-            let visited = visit_files(&removed, 1, &mut |_, file| {
-                let is_node = !(file.is_file() || file.is_symlink());
-                refusal = refusal
-                    .or_else(|| change.refusal(file.len()))
-                    .or(is_node.then_some("pipes, sockets and devices are not backed up"));
-                if refusal.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            });
-            refusal = refusal.or(visited.err().map(|_| "some files cannot be read"));
-        }
-        refusal
     }
 }

@@ -3,6 +3,7 @@
 //! This file decides what has to be done. Git always runs as the owner of the directory, and never removes an untracked
 //! file that is not in the way.
 
+mod backup;
 mod carried;
 pub(crate) mod declaration;
 mod directory;
@@ -131,6 +132,7 @@ impl Checkout {
             directory: self.path.clone(),
             handle: directory.clone(),
             stop: stop.clone(),
+            repair: None,
         }
     }
 
@@ -340,7 +342,8 @@ impl Resource for Checkout {
             self.resolve(&PlannedEffects::none()).await?;
             let directory = Arc::new(LockedDirectory::open(&self.path, self.source.timeout, &context.stop).await?);
             let (contents, identity) = self.inspect(Some(&directory.directory)).await?;
-            let git = self.git(&directory.directory, identity, &context.stop);
+            let repair = Some((&self.host, context));
+            let git = GitProgram { repair, ..self.git(&directory.directory, identity, &context.stop) };
             if contents.is_unclaimed() {
                 directory
                     .set_owner(git.identity.ids())

@@ -28,6 +28,7 @@ pub static INFO: KindInfo = KindInfo {
         identity: Identity::Label,
         subject: Subject::FilePart,
         paths: CreatedPaths::At(&["path"]),
+        content_fields: &["section", "key", "value"],
         foreign_fields: &["value"],
         ..KindTraits::RESTORED
     },
@@ -74,8 +75,7 @@ The exception is sshd, for which mgmt warns: see `mgmt explain line`.",
     watches: "\
 Watches the file. While the resource is OK, edits to other lines do not trigger a check. Ignores notifications.",
     undo: "\
-A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
-the file exceeds the undo limits (by default 1 MiB).",
+A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it.",
     example: "\
 resources:
   ini:

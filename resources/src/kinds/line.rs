@@ -36,6 +36,7 @@ pub static INFO: KindInfo = KindInfo {
         subject: Subject::FilePart,
         paths: CreatedPaths::At(&["path"]),
         template_field: Some("block"),
+        content_fields: &["line", "block", "replace"],
         foreign_fields: &["line", "block"],
         ..KindTraits::RESTORED
     },
@@ -143,8 +144,7 @@ files. A resource's own `check` replaces this test.",
     watches: "\
 Watches the file. While the resource is OK, edits to other lines do not trigger a check. Ignores notifications.",
     undo: "\
-A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it or
-the file exceeds the undo limits (by default 1 MiB).",
+A rollback restores the whole file. `mgmt undo PATH` also restores the file, unless a `sensitive` resource edits it.",
     example: "\
 resources:
   line:

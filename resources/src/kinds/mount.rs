@@ -153,7 +153,8 @@ impl Resource for Mount {
             },
         };
         if mount.is_none() && file.is_none() {
-            return Ok(CheckResult::Converged);
+            let warn = |file: &PartlyManagedFile<_>| file.warn_of_exposure(CheckResult::Converged, context);
+            return self.fstab_entry.as_ref().map_or(Ok(CheckResult::Converged), warn);
         }
         keep_awake();
         // A new mount is a test in itself.

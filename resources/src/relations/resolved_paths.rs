@@ -12,6 +12,8 @@ use mgmt_host::system::paths::RealPaths;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::CopiedTree;
+
 /// How much of a unit file is read to find the units that are enabled together with it.
 const UNIT_FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -19,7 +21,7 @@ const UNIT_FILE_BYTES_MAX: u64 = 64 << 10;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DeclaredPaths<'a> {
     pub(super) owned: &'a BTreeSet<PathBuf>,
-    pub(super) filled: &'a BTreeMap<PathBuf, PathBuf>,
+    pub(super) filled: &'a BTreeMap<PathBuf, Vec<Arc<CopiedTree>>>,
     pub(super) attributed: &'a BTreeSet<PathBuf>,
     pub(super) used: &'a BTreeSet<PathBuf>,
     pub(super) homes: &'a BTreeSet<PathBuf>,
@@ -31,8 +33,8 @@ pub(super) struct DeclaredPaths<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct ResolvedPaths {
     pub(crate) owned: BTreeSet<PathBuf>,
-    /// Each with the sources that are copied there.
-    pub(crate) filled: BTreeMap<PathBuf, Vec<PathBuf>>,
+    /// Each with the trees that are copied there.
+    pub(crate) filled: BTreeMap<PathBuf, Vec<Arc<CopiedTree>>>,
     pub(crate) attributed: BTreeSet<PathBuf>,
     /// Each both as an entry and as its target.
     pub(crate) used: BTreeSet<PathBuf>,
@@ -93,8 +95,8 @@ impl ResolvedPaths {
             paths.owned.insert(real.of_entry(path));
             paths.unit_files.extend(is_unit(path).then(|| (path.clone(), path.clone())));
         }
-        for (path, source) in graph.filled {
-            paths.filled.entry(real.of_target(path)).or_default().push(source.clone());
+        for (path, trees) in graph.filled {
+            paths.filled.entry(real.of_target(path)).or_default().extend_from_slice(trees);
         }
         for path in graph.used {
             let target = real.of_target(path);

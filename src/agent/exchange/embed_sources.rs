@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_host::system::paths::resolver;
 use mgmt_resources::kind::{ParamValue, Params};
+use mgmt_resources::kinds::file;
 use mgmt_site::assemble::ExportedResource;
 use mgmt_site::export_record;
 use mgmt_store::model::limits::VALUE_BYTES_MAX;
@@ -40,7 +41,7 @@ pub fn encode_exports(host: &HostName, exported: &[ExportedResource]) -> Encoded
     let mut failures = Vec::new();
     for export in exported {
         let mut add = |record: &[u8]| exports.add(export.id.kind.as_str(), &export.id.name, record);
-        let result = embed_source(&export.params).and_then(|params| {
+        let result = embed_source(export).and_then(|params| {
             add(&export_record::encode_export(&params, export.sensitive)).map_err(|error| error.to_string())
         });
         if let Err(fault) = result {
@@ -74,9 +75,26 @@ fn source_file(params: &Params) -> Option<&Path> {
     }
 }
 
+/// Whether the source must not reach other hosts. A public key often lies in a private directory.
+fn is_private(export: &ExportedResource, source: &Path) -> bool {
+    let is_public_mode = |(field, value): (&str, &ParamValue)| {
+        field == "mode" && matches!(value, ParamValue::Text(mode) if file::lets_all_read(mode))
+    };
+    source.extension().is_none_or(|extension| extension != "pub")
+        && !export.params.iter().any(is_public_mode)
+        && export.site_access.as_ref().is_some_and(|site| site.is_private(source))
+}
+
 /// Replaces `source` by the contents of that file.
-fn embed_source(params: &Params) -> Result<Params, String> {
+fn embed_source(export: &ExportedResource) -> Result<Params, String> {
+    let params = &export.params;
     let Some(source) = source_file(params) else { return Ok(params.clone()) };
+    if is_private(export, source) {
+        return Err(format!(
+            "source {} is private, and every host of the mesh could read it. If it is no secret, set `mode: '0644'`",
+            source.display()
+        ));
+    }
     let cannot_read = |error: std::io::Error| format!("cannot read source {}: {error}", source.display());
     let file = resolver::open_file(source).map_err(cannot_read)?;
     if !file.metadata().map_err(cannot_read)?.is_file() {

@@ -235,7 +235,7 @@ fn add_copies(
     site: &Path,
 ) -> Option<SiteTree> {
     let is_prunable = prunes && !relations.keeps_edited_copies;
-    let copy = relations.owns.as_ref().zip(relations.copies_from.as_ref());
+    let copy = relations.owns.as_ref().zip(relations.copies_from());
     let (directory, source) = copy.filter(|_| is_prunable || relations.purges.is_none())?;
     let is_own = is_in_site(source, site);
     // An empty directory elsewhere may be a disk that is not mounted. The resource reports a missing source.

@@ -144,14 +144,15 @@ impl<'a> LocalView<'a> {
     /// The file from which a resource copies this member of its tree.
     pub(super) fn source_of(&self, member: &ManagedObject, relations: &ResourceRelations) -> Option<PathBuf> {
         let top = self.real.borrow_mut().of_target(member.copied_into.as_deref()?);
-        Some(relations.copies_from.as_ref()?.join(member.path()?.strip_prefix(top).ok()?))
+        Some(relations.copies_from()?.join(member.path()?.strip_prefix(top).ok()?))
     }
 
     /// Whether the member of a copied tree is no longer tracked on its own.
     fn is_left_to_tree(&self, member: &Entry, top: &Path) -> bool {
+        let purges = |owner: &usize| self.relations[*owner].purges.is_some();
         match self.paths().owners.get(&self.resolve(top)) {
             // A purge has safeguards of its own.
-            Some(owner) => self.relations[*owner].purges.is_some() && member.object.copied_into.is_some(),
+            Some(owners) => owners.iter().any(purges) && member.object.copied_into.is_some(),
             // The directory is reported in its place.
             None => member.origin != Origin::Created,
         }
@@ -159,25 +160,23 @@ impl<'a> LocalView<'a> {
 
     fn path_usage(&self, path: &Path) -> Option<Usage> {
         let (paths, path) = (self.paths(), self.resolve(path));
-        for (directory, number) in path.ancestors().filter_map(|above| paths.owners.get_key_value(above)) {
-            let owner = &self.relations[*number];
-            let source =
-                owner.copies_from.as_ref().zip(path.strip_prefix(directory).ok()).map(|(top, rest)| top.join(rest));
+        for (directory, number) in paths.owners_above(&path) {
+            let owner = &self.relations[number];
+            let source = owner.copies_from().zip(path.strip_prefix(directory).ok()).map(|(top, rest)| top.join(rest));
             if owner.removes_path() {
-                return Some(Usage::Covered(self.id(*number)));
-            } else if *directory == path || source.is_some_and(|source| source.symlink_metadata().is_ok()) {
+                return Some(Usage::Covered(self.id(number)));
+            } else if directory == path || source.is_some_and(|source| source.symlink_metadata().is_ok()) {
                 return Some(Usage::Wanted);
             }
         }
         let user = paths.users.range(path.clone()..).next().filter(|(used, _)| used.starts_with(&path));
         let user = user.or_else(|| paths.mentions.get_key_value(&path).filter(|_| !path.starts_with("/etc/sudoers.d")));
-        let purges = |number: &&usize| self.relations[**number].purges.is_some();
-        let purge = || path.ancestors().filter_map(|above| paths.owners.get(above)).find(purges);
-        user.map(|(_, number)| Usage::Needed(self.id(*number))).or_else(|| Some(Usage::Covered(self.id(*purge()?))))
+        let purge = || paths.purge_of(&path, self.relations);
+        user.map(|(_, number)| Usage::Needed(self.id(*number))).or_else(|| Some(Usage::Covered(self.id(purge()?))))
     }
 
     fn is_overwritten(&self, file: &Path) -> bool {
-        self.paths().owners.get(&self.resolve(file)).is_some_and(|number| self.relations[*number].writes.is_some())
+        self.paths().owners_of(&self.resolve(file)).any(|number| self.relations[number].writes.is_some())
     }
 
     fn editors(&self, file: &Path) -> impl Iterator<Item = (usize, &dyn FilePart)> {
@@ -334,7 +333,7 @@ impl HostView for LocalView<'_> {
             return false;
         };
         let is_declared =
-            |link: &Path| self.paths().owners.get(link).is_some_and(|owner| self.relations[*owner].links_to.is_some());
+            |link: &Path| self.paths().owners_of(link).any(|owner| self.relations[owner].links_to.is_some());
         self.relations[number].written_paths().any(|declared| {
             let links = switched_links(declared, former, &mut self.real.borrow_mut());
             links.iter().any(|link| !is_declared(link))

@@ -14,7 +14,6 @@ use mgmt_engine::report::VertexDetails;
 use mgmt_engine::runner::EngineSnapshot;
 use mgmt_engine::{Id, Vertex};
 use mgmt_host::HostServices;
-use mgmt_host::safety::secret_edits::SecretFiles;
 use mgmt_host::system::files::state::StateError;
 use mgmt_resources::kind::{ResourceRelations, Secrecy};
 use mgmt_resources::objects::{Evidence, ManagedObject, ObjectRole, Presence, PruneRule};
@@ -35,7 +34,7 @@ use super::ledger_file::{LedgerFile, OpenLedger};
 use super::probes::{Probes, SiteKinds};
 use super::removals::{self, AddedRemoval, Surroundings};
 use super::report::RemnantList;
-use super::secrets::{KnownSecrets, edited_since_last_run, files_with_secrets};
+use super::secrets::{KnownSecrets, files_with_secrets};
 use super::site_folder::SiteFolder;
 use super::update::ChangedResources;
 
@@ -262,15 +261,10 @@ impl Pruner {
         *self.running.lock() = RunningGraph { run, due_ms, decision, removals, shortcut, probes, problem };
     }
 
-    /// Once a graph runs, its watches notice edits. Until then, only the ledger shows them. Blocks.
+    /// Blocks.
     fn note_secret_files(&self, relations: &[ResourceRelations]) {
         let Some(edits) = &self.host.safety.secret_edits else { return };
-        let all = files_with_secrets(relations);
-        let is_first_graph = self.running.lock().decision.graph.is_none();
-        // The decision reports a ledger that cannot be read.
-        let ledger = (is_first_graph && !all.is_empty()).then(|| self.file.load().ok()).flatten();
-        let edited = ledger.map(|ledger| edited_since_last_run(&all, &ledger)).unwrap_or_default();
-        edits.set_files(SecretFiles { all, edited });
+        edits.set_files(files_with_secrets(relations));
         let explicit = relations.iter().filter(|it| it.secrecy == Secrecy::Explicit);
         if let Err(error) = edits.forget(&explicit.flat_map(ResourceRelations::written_paths).collect()) {
             tracing::warn!("cannot remove the kept edits of sensitive files: {error}");

@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::{Graph, Id};
-use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::paths::RealPaths;
 use mgmt_resources::kind::{ResourceRelations, Secrecy};
-use mgmt_resources::objects::Evidence;
 use mgmt_resources::remnants::is_removal;
 use mgmt_site::assemble::SensitiveFiles;
 
@@ -73,7 +71,7 @@ impl KnownSecrets {
     }
 }
 
-/// The files whose reverted hand edits may be kept for a day.
+/// The files whose versions are kept for a day, unless mgmt wrote them.
 pub(super) fn files_with_secrets(relations: &[ResourceRelations]) -> BTreeSet<PathBuf> {
     let paths_with = |secrecy| {
         let resources = relations.iter().filter(move |it| it.secrecy == secrecy);
@@ -82,16 +80,4 @@ pub(super) fn files_with_secrets(relations: &[ResourceRelations]) -> BTreeSet<Pa
     let mut real = RealPaths::default();
     let explicit: BTreeSet<_> = paths_with(Secrecy::Explicit).map(|path| real.of_entry(path)).collect();
     paths_with(Secrecy::HasSecret).filter(|path| !explicit.contains(&real.of_entry(path))).map(Path::to_owned).collect()
-}
-
-/// Those of the files that differ from the version which the last run left.
-pub(super) fn edited_since_last_run(files: &BTreeSet<PathBuf>, ledger: &Ledger) -> BTreeSet<PathBuf> {
-    let mut real = RealPaths::default();
-    let is_edited = |path: &&PathBuf| {
-        let entry = ledger.entries.get(&*real.of_entry(path).to_string_lossy());
-        entry.is_some_and(
-            |it| matches!(it.object.evidence, Evidence::Stamp(Some(last)) if FileStamp::of(path) != Some(last)),
-        )
-    };
-    files.iter().filter(is_edited).cloned().collect()
 }

@@ -19,6 +19,7 @@ use mgmt_fleet::caller::operator_name;
 use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::safety::undo::{UndoStore, copy_beside};
 use mgmt_host::system::files::ignore_missing;
+use mgmt_host::system::files::is_world_readable;
 use mgmt_host::system::paths::resolver::{self, ResolvedEntry};
 use mgmt_resources::kinds::file::DRAFT_PREFIX;
 use rustix::fs::{AtFlags, Mode, OFlags, fsync, openat, readlinkat, renameat, unlinkat};
@@ -81,8 +82,8 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
         }
         return Ok(exit);
     }
-    host.record("edited", &target, vec![path], "by hand")?;
-    print_diff(&before.diff(after, &resources), style)?;
+    host.record("edited", &target, vec![path.clone()], "by hand")?;
+    print_diff(&before.diff(after, &path, &resources), style)?;
     let pending = host.preview(&resources, None)?;
     refresh_services(&host, &resources)?;
     let is_whole_file = resources.iter().all(|resource| resource.members.is_none());
@@ -141,7 +142,7 @@ fn edit_draft(
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         fsync(openat(file.directory(), &name, flags, Mode::empty())?)?;
         let rename = || renameat(file.directory(), &name, file.directory(), file.name());
-        change.replacing(file.directory(), file.name(), path, rename)?;
+        change.replacing((file.directory(), file.name()), path, |_| Ok(()), rename)?;
         change.finish();
         file.sync_directory()
     };
@@ -221,19 +222,19 @@ impl ShownFile {
             } else {
                 file.open(OFlags::NONBLOCK)?.take(COMPARED_BYTES_MAX).read_to_end(&mut contents)?;
             }
-            Ok(Self { contents: Some(contents), is_private: entry.mode() & 0o004 == 0 })
+            Ok(Self { contents: Some(contents), is_private: !Mode::from_raw_mode(entry.mode()).contains(Mode::ROTH) })
         };
         read().map_err(|error| Failure::path("read", path, &error))
     }
 
     /// Hides what `plan` hides.
-    pub(super) fn diff(self, after: Self, resources: &[&IndexedResource]) -> String {
+    pub(super) fn diff(self, after: Self, path: &Path, resources: &[&IndexedResource]) -> String {
         if resources.iter().any(|resource| resource.sensitive) {
             return "(contents hidden: sensitive resource)".to_owned();
         }
         format_diff(
             &ContentChange {
-                hidden: self.is_private || after.is_private,
+                hidden: self.is_private || after.is_private || !path.parent().is_none_or(is_world_readable),
                 before: self.contents,
                 after: after.contents,
             },

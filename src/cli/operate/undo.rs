@@ -16,7 +16,8 @@ use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_fleet::caller::operator_name;
 use mgmt_host::safety::undo::UndoLimits;
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::undo::change::{SENSITIVE_REFUSAL, UndoChange};
+use mgmt_host::safety::undo::room::{BackupMethod, NoBackup};
 use mgmt_host::safety::undo::{KeptVersion, UndoStore};
 use mgmt_host::system::paths::{RealPaths, normalize_path, resolver};
 use mgmt_host::system::systemd::unit_files;
@@ -41,9 +42,10 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
     store.set_limits(RetentionLimits::load(&host.directory).undo);
     let leftovers = DeployDirectory::new(&host.directory).leftovers();
     let secret_edits = UndoStore::for_secret_edits(&host.directory);
-    let versions = store.prune(Clock::wall()).and(secret_edits.prune(Clock::wall())).and_then(|()| {
-        Ok([store.displaced().versions()?, store.versions()?, secret_edits.versions()?, leftovers.versions()?].concat())
-    });
+    let versions = store
+        .prune(Clock::wall())
+        .and(secret_edits.prune(Clock::wall()))
+        .and_then(|()| Ok([store.versions()?, secret_edits.versions()?, leftovers.versions()?].concat()));
     let mut versions = versions.map_err(|error| Failure::path("read the undo store in", &host.directory, &error))?;
     versions.sort_by_key(|version| version.replaced_at);
     let (versions, others): (Vec<_>, Vec<_>) =
@@ -61,11 +63,11 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
         host.record("forgotten", path.display(), vec![path.clone()], &count)?;
         print_line(format!("deleted {count}"))?;
     } else if versions.is_empty() {
-        let (size, days) = (store.limits().file_size >> 10, store.limits().days);
+        let days = store.limits().days;
         let rule = format!(
             "mgmt saves a file only when it overwrites or removes one. To delete a file that it created, declare \
-             `state: absent`. Saved versions expire after {days} days (sooner on a nearly full disk), and files that \
-             are sensitive or larger than {size} KiB are not saved"
+             `state: absent`. Saved versions expire after {days} days (sooner on a nearly full disk). Sensitive files, \
+             and large ones that mgmt wrote itself, are not saved"
         );
         return Err(Failure::new(Exit::Failed, format!("no saved version of {path:?}: {rule}")));
     } else {
@@ -77,13 +79,6 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
                 restore(&host, &store, &path, &all, args.yes, style)?
             }
         };
-        if chosen.iter().any(|version| version.stored.is_dir()) {
-            let size = store.limits().file_size >> 10;
-            print_line(format!(
-                "only saved files are restored with a directory: files over {size} KiB and sensitive files are not \
-                 saved, unless they were added to or edited in an archive's directory"
-            ))?;
-        }
         return Ok(if is_complete { exit } else { Exit::Failed });
     }
     Ok(Exit::Done)
@@ -237,9 +232,12 @@ fn restore(
     let secret_edits = UndoStore::for_secret_edits(&host.directory);
     let has_secret = chosen.iter().any(|version| secret_edits.contains(version));
     let is_sensitive = has_secret || resources.iter().any(|resource| resource.sensitive);
-    let room = UndoChange::preview((!is_sensitive).then_some(store));
+    let room = store.room_for(path, BackupMethod::Link);
+    let mut room = room.map_err(|error| Failure::path("examine the disk of", path, &error))?;
     for version in chosen {
-        let refusal = version.path.symlink_metadata().ok().and_then(|present| room.refusal(present.len()));
+        let mut refusal =
+            |size| if is_sensitive { Some(SENSITIVE_REFUSAL) } else { room.refusal(size).map(NoBackup::text) };
+        let refusal = version.path.symlink_metadata().ok().and_then(|present| refusal(present.len()));
         let loss = refusal.map(|why| format!("; the current version cannot be saved: {why}")).unwrap_or_default();
         print_line(format!(
             "{}: will restore the backup taken at {}{loss}",
@@ -249,11 +247,12 @@ fn restore(
         // A path behind a refused link fails on its own below, and the others are still restored.
         let is_reachable = || version.path.parent().is_none_or(|directory| resolver::check(directory).is_ok());
         if chosen.len() <= SHOWN_DIFFS_MAX && !has_secret && is_reachable() {
-            print_diff(&ShownFile::read(&version.path)?.diff(ShownFile::read(&version.stored)?, &resources), style)?;
+            let kept = ShownFile::read(&version.stored)?;
+            print_diff(&ShownFile::read(&version.path)?.diff(kept, &version.path, &resources), style)?;
         }
     }
     let is_inside_archive = is_inside_archive(&resources, chosen);
-    if is_inside_archive && chosen.iter().any(|it| !it.stored.is_dir() && !store.displaced().contains(it)) {
+    if is_inside_archive && chosen.len() > 1 && chosen.iter().any(|it| it.path.is_file()) {
         tracing::warn!(
             "this may mix two versions of the archive. To restore only a file that was added or edited, give its own path"
         );

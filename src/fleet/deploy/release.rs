@@ -63,6 +63,7 @@ pub fn deploy(
     console: &dyn Console,
 ) -> Result<Exit, Failure> {
     let folder = SiteFolder::read(source.path, source.root, source.may_be_empty)
+        .and_then(SiteFolder::require_public)
         .map_err(|refusal| refusal.into_failure("deploy"))?;
     let settings = read_settings(&folder, source.may_be_empty)?;
     let invalid = |key: &str, why: &str| Failure::new(Exit::Graph, format!("deploy: {key}: {why}"));

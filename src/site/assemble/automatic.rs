@@ -39,7 +39,7 @@ impl<'a> ProvidedKey<'a> {
     /// The lookup key of a dependency; `None` if the provider is not found by an equal key.
     fn of_dependency(dependency: &'a DependencyKey) -> Option<Self> {
         Some(match dependency {
-            DependencyKey::Path(path) => Self::path(path),
+            DependencyKey::Path(path) | DependencyKey::DirectoryOf(path) => Self::path(path),
             DependencyKey::PackageStep(step) => Self::PackageStep(*step),
             DependencyKey::Unit(name) => Self::Unit(name),
             DependencyKey::User(name) => Self::User(name),
@@ -87,6 +87,7 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
     // These come last, so that they are left out of a cycle: a source may need something of one package.
     let mut between_steps = Vec::new();
     let mut packages = Vec::new();
+    let is_tree = |number: &usize| relations[*number].copied_tree.is_some();
     for (number, relations) in &participants {
         let comes_first = |provider: &usize| provider != number && !reversed_pairs.contains(&(*number, *provider));
         for dependency in &relations.wants {
@@ -100,6 +101,7 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
             packages.clear();
             shipping_packages.add_packages_for(dependency, &mut packages);
             let found = found.into_iter().flatten().chain(&packages).filter(|provider| comes_first(provider));
+            let found = found.filter(|from| !(matches!(dependency, DependencyKey::DirectoryOf(_)) && is_tree(from)));
             let order_only = *dependency == DependencyKey::PackageStep(PackageStep::Lists);
             let list =
                 if matches!(dependency, DependencyKey::PackageStep(_)) { &mut between_steps } else { &mut edges };

@@ -12,6 +12,7 @@ use mgmt_engine::id::Id;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, GraphPaths, Params, ResourceRelations};
+use mgmt_resources::privacy::{FilePrivacy, WrittenSecrets};
 
 use crate::assemble::claims::Claims;
 use crate::assemble::collect::CollectItem;
@@ -40,6 +41,8 @@ pub(super) struct ResourceNote {
     pub(super) is_from_outside: bool,
     /// It is sensitive only because of secrets, whose texts can be blanked.
     pub(super) has_only_known_secrets: bool,
+    /// The secrets that it writes into its file.
+    pub(super) secrets: Option<WrittenSecrets>,
     /// Another resource has its name, or describes the same thing.
     pub(super) has_duplicate: bool,
     /// A value. Unless it is incomplete, its parameters are those of its last version.
@@ -169,6 +172,8 @@ pub(super) struct DeclaredResource<'d> {
     /// Why the resource must not be applied: keys that are not understood and must not be ignored.
     pub(super) rejections: Vec<String>,
     pub(super) note: ResourceNote,
+    /// Filled in when it is built.
+    pub(super) privacy: FilePrivacy,
 }
 
 /// Where the parameters come from, so that they can be read a second time.
@@ -219,6 +224,7 @@ impl<'d> DeclaredResource<'d> {
             unknown_keys: 0,
             rejections: Vec::new(),
             note: ResourceNote::default(),
+            privacy: FilePrivacy::NONE,
         }
     }
 }

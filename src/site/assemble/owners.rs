@@ -62,17 +62,16 @@ impl<'a> OwnerCheck<'a> {
     /// Compares paths as written, exclusive names, and the states of shared things.
     fn check_names(&mut self) {
         let mut owners: HashMap<&[u8], usize> = HashMap::with_capacity(self.vertices.relations.len());
+        let mut shared_paths: HashMap<usize, Vec<usize>> = HashMap::new();
         let mut exclusive_names: HashMap<&str, usize> = HashMap::new();
         let mut kept_states: HashMap<&str, (usize, &str)> = HashMap::new();
         for (number, relations) in self.relations() {
             for path in relations.owns.iter().chain(&relations.also_owns) {
                 let first = *owners.entry(path.as_os_str().as_bytes()).or_insert(number);
                 if first != number {
-                    self.report_path(
-                        number,
-                        first,
-                        self.describe_owner(first, &format!("its path {}", path.display())),
-                    );
+                    let earlier = shared_paths.entry(first).or_insert_with(|| vec![first]);
+                    self.check_shared_path(number, path, earlier);
+                    earlier.push(number);
                 }
             }
             if let Some(name) = &relations.exclusive_name {
@@ -89,6 +88,18 @@ impl<'a> OwnerCheck<'a> {
                     self.report(number, first, message);
                 }
             }
+        }
+    }
+
+    /// Compares a resource with the earlier ones that own the same path.
+    fn check_shared_path(&mut self, number: usize, path: &Path, earlier: &[usize]) {
+        let all = self.vertices.own_relations();
+        let relations = &all[number];
+        if let Some(first) = earlier.iter().find(|other| !relations.fills_directory_with(&all[**other])) {
+            self.report_path(number, *first, self.describe_owner(*first, &format!("its path {}", path.display())));
+        } else if let Some(first) = earlier.iter().find(|other| relations.contradicts_in_directory(&all[**other])) {
+            let id = &self.graph.vertices()[*first].id;
+            self.report_path(number, *first, format!("wants another owner or mode in {} than {id}", path.display()));
         }
     }
 

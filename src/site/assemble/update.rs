@@ -135,7 +135,8 @@ impl GraphUpdate {
         if host == to.options.hostname {
             return Some(());
         }
-        let (id, builder) = (&Id::new(kind, name), VertexBuilder { options: to.options, known_exports, host: to.host });
+        let id = &Id::new(kind, name);
+        let builder = VertexBuilder { options: to.options, known_exports, host: to.host, site_access: None };
         let build = |(index, item): (usize, &std::borrow::Cow<'_, CollectItem>)| {
             let source = ExportSource::StoredRecord(known_exports.view.get(key)?);
             ExportCandidate { host, id, source }.build(&builder, item, index > 0).ok()
@@ -158,7 +159,8 @@ impl GraphUpdate {
         reader.format = GraphFormat::Second;
         reader.read_kinds(changes.document.root().get("resources")?, false, true, &mut problems);
         (reader.invalid.is_empty() && reader.exported.is_empty()).then_some(())?;
-        let builder = VertexBuilder { options: to.options, known_exports, host: to.host };
+        let site_access = Some(site.access(to.options));
+        let builder = VertexBuilder { options: to.options, known_exports, host: to.host, site_access };
         for mut declared in reader.declared {
             let built = builder.build_and_report(&mut declared, &mut problems)?;
             self.replace(declared, built, &[], to)?;

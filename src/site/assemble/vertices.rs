@@ -4,6 +4,7 @@ mod announcements;
 mod differences;
 pub(super) mod gates;
 pub(super) mod outline;
+mod private_files;
 mod rejected;
 pub(super) mod sensitive_files;
 pub(super) mod timetable;
@@ -25,6 +26,7 @@ use mgmt_resources::kind::{
 };
 use mgmt_resources::kinds::file_readers;
 use mgmt_resources::kinds::script::show_graph;
+use mgmt_resources::privacy::WrittenSecrets;
 use mgmt_resources::traits::{Sharing, Subject};
 
 use super::expand::Expansion;
@@ -68,6 +70,7 @@ impl VertexBuilder<'_> {
         declarations.extend(vertices.items.iter().filter_map(rejected_item));
         let own_count = declarations.built.len();
         let unpurged_paths = self.add_collected(&mut declarations, kept, &mut vertices, problems);
+        self.rebuild_private_files(&mut declarations, &mut vertices);
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         sensitive_files::mark_editors(&mut declarations);
         vertices.forget_outlines(file_readers::connect(&mut declarations.built));
@@ -253,6 +256,7 @@ impl VertexBuilder<'_> {
                 params,
                 sensitive: declared.meta.sensitive,
                 location: declared.location,
+                site_access: self.site_access.cloned(),
             };
             match exports.get(*numbers.entry(export.id.clone()).or_insert(exports.len())) {
                 Some(first) if !first.is_equal_to(&export) => {
@@ -264,6 +268,24 @@ impl VertexBuilder<'_> {
             }
         }
         rejected_exports
+    }
+
+    /// Builds again the resources of a file with a secret, if what the others declare matters to them.
+    fn rebuild_private_files(&self, declarations: &mut BuiltDeclarations<'_>, vertices: &mut VertexTable) {
+        let numbers = private_files::complete_privacy(declarations);
+        for number in &numbers {
+            let declared = &mut declarations.declared[*number];
+            if declared.note.is_incomplete {
+                continue;
+            }
+            declared.params = self.reread_params(declared);
+            // Problems were reported the first time.
+            drop(defaults::set_defaults(declared));
+            if let Some(rebuilt) = self.build_or_wait(declared, &mut GraphProblems::default()) {
+                declarations.built[*number] = rebuilt;
+            }
+        }
+        vertices.forget_outlines(numbers);
     }
 
     /// Builds again the resources that purge or fill a directory, now that the paths of all other resources are known.
@@ -394,8 +416,19 @@ impl VertexBuilder<'_> {
             declared.digest = DeclarationDigest(digits.expect("a digest is hexadecimal"));
         }
         let is_first_format = declared.format == GraphFormat::First;
-        let DeclaredResource { id, info, first_dialect, params, meta, confined_to, exported_name, rejections, .. } =
-            declared;
+        declared.privacy.secrets = declared.note.secrets.clone().or_else(|| collected_secrets(declared));
+        let DeclaredResource {
+            id,
+            info,
+            first_dialect,
+            params,
+            meta,
+            confined_to,
+            exported_name,
+            rejections,
+            privacy,
+            ..
+        } = declared;
         let context = BuildContext {
             host: self.host,
             kind: Some(*info),
@@ -404,6 +437,9 @@ impl VertexBuilder<'_> {
             original_format: *first_dialect,
             is_first_format,
             sensitive: meta.sensitive,
+            privacy,
+            site_access: self.site_access,
+            wants_absence: params.is("state", "absent"),
             autogroup: meta.autogroup,
             removals: meta.removals,
             graph_paths,
@@ -453,6 +489,13 @@ fn settle_claims(declarations: &mut BuiltDeclarations<'_>, are_needed: bool, pro
         built.relations.uses.extend(path);
     }
     claims
+}
+
+/// An export only tells that it is sensitive, so all of its contents count as a secret.
+fn collected_secrets(declared: &DeclaredResource<'_>) -> Option<WrittenSecrets> {
+    let writes = declared.info.traits.content_fields.iter().any(|field| declared.params.has(field))
+        && !declared.params.is("state", "absent");
+    (declared.exported_name.is_some() && declared.meta.sensitive && writes).then(|| WrittenSecrets::new([]))
 }
 
 /// `None` for the placeholder of a whole module.

@@ -47,7 +47,7 @@ pub(crate) struct RenderedTemplate {
 
 /// A template as a result has read it.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct TemplateVersion(Arc<str>, Option<u64>);
+pub(crate) struct TemplateVersion(pub(crate) Arc<str>, Option<u64>);
 
 impl RenderedTemplate {
     /// The names of the values that it has read.

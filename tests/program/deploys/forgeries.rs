@@ -217,7 +217,12 @@ fn only_the_signed_files_are_stored() {
     let list = |entries: &[(&str, BundleEntry)]| {
         let entries =
             entries.iter().cloned().chain([("graph.yaml", file.clone())]).map(|(path, entry)| (path.to_owned(), entry));
-        serde_json::to_vec(&BundleList { graph: "graph.yaml".to_owned(), entries: entries.collect() }).unwrap()
+        serde_json::to_vec(&BundleList {
+            graph: "graph.yaml".to_owned(),
+            entries: entries.collect(),
+            private_modes: Default::default(),
+        })
+        .unwrap()
     };
     let link = |target: &str| BundleEntry::Link(target.to_owned());
     for entries in [

@@ -41,7 +41,10 @@ fn a_release_is_no_removal_and_the_limit_can_be_set() {
     host.service().stop();
     assert_eq!((host.count("site"), host.path("site/1").exists()), (201, false));
     host.shell("rm source/2*");
-    assert_has(&host.ends(0, "apply graph.yaml").err, &["`mgmt agent` would hold it"]);
+    assert_has(&host.ends(1, "apply graph.yaml").out, &["would remove 99 files", "mgmt confirm 'file[site]'"]);
+    assert_eq!(host.count("site"), 201);
+    host.ok("confirm file[site] --yes");
+    host.ok("apply graph.yaml");
     host.shell("rm source/400");
     host.edit("graph.yaml", "purge: true", "purge: true, meta: {removals: 0}");
     assert_has(&host.ends(1, "apply graph.yaml").out, &["1 held"]);
@@ -56,10 +59,7 @@ fn a_source_that_became_empty_holds_every_run() {
     let host = site(PURGING);
     host.ok("apply graph.yaml");
     host.shell("rm source/index; head -c 2000000 /dev/zero >site/large");
-    assert_has(
-        &host.ok("plan graph.yaml"),
-        &["needs confirmation", "is empty (not mounted?)", "1 of the removals cannot be undone"],
-    );
+    assert_has(&host.ok("plan graph.yaml"), &["needs confirmation", "is empty (not mounted?)"]);
     host.ends(1, "apply graph.yaml");
     host.ends(1, "run --converged-timeout 0 graph.yaml");
     assert_eq!(host.count("site"), 2);

@@ -1,4 +1,5 @@
-//! Holds a repair that would remove many files which the graph does not name, or whose source has become empty.
+//! Holds a repair that would remove many files which the graph does not name, whose source has become empty, or that
+//! would lose a file without a backup.
 
 use mgmt_engine::Id;
 use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
@@ -6,7 +7,7 @@ use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{BoxedFuture, Fault, Removals};
 
 use crate::safety::held_change::HeldChange;
-use crate::safety::removals::{DEFAULT_REMOVALS_MAX, RemovalOwner, amount, net_loss};
+use crate::safety::removals::RemovalOwner;
 use crate::services::HostRef;
 
 /// The most entries that a plan names, and the most files, of which a tree may have thousands.
@@ -34,16 +35,7 @@ impl Gate for RemovalGate {
             return GateAnswer::Open;
         };
         let owner = RemovalOwner { resource: question.id.to_string(), limit: self.limit };
-        let Some(reason) = guard.objection(&owner, removals) else {
-            if guard.limit_for(&owner).is_none() && net_loss(removals) > DEFAULT_REMOVALS_MAX as usize {
-                let amount = amount(removals);
-                tracing::warn!(
-                    id = owner.resource,
-                    "the repair removes {amount}; `mgmt agent` would hold it for confirmation"
-                );
-            }
-            return GateAnswer::Open;
-        };
+        let Some(reason) = guard.objection(&owner, removals) else { return GateAnswer::Open };
         GateAnswer::Closed(match question.signal {
             // A plan stores nothing.
             None => Deferral::new(Reason::Removals, format!("{reason}. It would remove: {}", listed(removals))),
@@ -53,7 +45,7 @@ impl Gate for RemovalGate {
 
     /// Consent counts once.
     fn note_success(&self, id: &Id) -> Option<BoxedFuture<Result<(), Fault>>> {
-        self.host.safety.removals.as_ref().filter(|_| !self.host.noop)?.release(&id.to_string());
+        self.host.safety.removals.as_ref().filter(|_| !self.host.noop)?.release(id);
         None
     }
 }

@@ -4,8 +4,11 @@
 //! listed items, once.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::Removals;
@@ -17,7 +20,7 @@ use crate::system::checksum::short_digest;
 use crate::system::files::state::StateError;
 use crate::system::files::{create_private_directories, paths_in};
 
-/// The limit of the service, unless it is set.
+/// The limit of the agent unless it is set, and the limit on files in every other run.
 pub const DEFAULT_REMOVALS_MAX: u32 = 20;
 
 /// The resource that removes, with its `meta.removals`. Always equal: vertices compare their names and meta themselves.
@@ -33,8 +36,13 @@ impl PartialEq for RemovalOwner {
     }
 }
 
+/// How a path appears in the list that the operator confirms.
+pub fn removal_item(path: &Path) -> String {
+    path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned)
+}
+
 /// How many items are removed, with their noun.
-pub(crate) fn amount(removals: &Removals) -> String {
+fn amount(removals: &Removals) -> String {
     match (removals.items.len(), removals.among) {
         (count, Some(all)) => format!("{count} of {all} entries"),
         (1, None) => "1 file".to_owned(),
@@ -42,22 +50,19 @@ pub(crate) fn amount(removals: &Removals) -> String {
     }
 }
 
-/// The number that is compared with the limit.
-pub(crate) fn net_loss(removals: &Removals) -> usize {
-    removals.items.len().saturating_sub(removals.added)
-}
-
 /// Decides which removals are held, and stores them.
 #[derive(Debug)]
 pub struct RemovalGuard {
     directory: PathBuf,
     limit: Mutex<Option<u32>>,
+    /// Whether `held/` may have a hold or a confirmation. Each success asks, so the directory is read only once.
+    has_records: OnceLock<AtomicBool>,
 }
 
 impl RemovalGuard {
     /// The guard with its files in this state directory, and without a limit.
     pub fn in_directory(directory: &Path) -> Self {
-        Self { directory: directory.join("held"), limit: Mutex::new(None) }
+        Self { directory: directory.join("held"), limit: Mutex::new(None), has_records: OnceLock::new() }
     }
 
     /// Sets the limit for resources without one of their own.
@@ -67,6 +72,11 @@ impl RemovalGuard {
 
     pub fn limit_for(&self, owner: &RemovalOwner) -> Option<u32> {
         owner.limit.or(*self.limit.lock())
+    }
+
+    /// Outside the agent, only files have a limit by default. The other removals revoke access, or are packages.
+    pub fn file_limit_for(&self, owner: &RemovalOwner) -> u32 {
+        self.limit_for(owner).unwrap_or(DEFAULT_REMOVALS_MAX)
     }
 
     /// The items whose removal an operator has accepted. A record that cannot be read accepts nothing.
@@ -82,9 +92,11 @@ impl RemovalGuard {
         if removals.items.is_subset(&self.accepted(&owner.resource)) {
             return None;
         }
-        let why = match (&removals.confirmation_reason, self.limit_for(owner)) {
+        let limit = if removals.among.is_none() { Some(self.file_limit_for(owner)) } else { self.limit_for(owner) };
+        let counted = removals.items.len().saturating_sub(removals.uncounted);
+        let why = match (&removals.confirmation_reason, limit) {
             (Some(why), _) => why.clone(),
-            (None, Some(limit)) if net_loss(removals) > limit as usize => format!("the limit of `removals` is {limit}"),
+            (None, Some(limit)) if counted > limit as usize => format!("the limit of `removals` is {limit}"),
             _ => return None,
         };
         let mut reason = format!("would remove {}: {why}", amount(removals));
@@ -112,13 +124,23 @@ impl RemovalGuard {
     /// # Errors
     /// It cannot be written.
     pub fn record_held(&self, held: &HeldChange) -> io::Result<()> {
+        self.has_records().store(true, Ordering::Relaxed);
         Ok(HeldChange::file(self.path(&held.resource, "held")).save_if_changed(held)?)
     }
 
     /// Forgets the held or accepted removal of a resource.
-    pub fn release(&self, resource: &str) {
-        self.remove(resource, "held");
-        self.remove(resource, "accepted");
+    pub fn release(&self, resource: impl Display) {
+        if self.has_records().load(Ordering::Relaxed) {
+            let resource = resource.to_string();
+            self.remove(&resource, "held");
+            self.remove(&resource, "accepted");
+        }
+    }
+
+    fn has_records(&self) -> &AtomicBool {
+        let is_record =
+            |path: &PathBuf| path.extension().is_some_and(|ending| ending == "held" || ending == "accepted");
+        self.has_records.get_or_init(|| paths_in(&self.directory).map_or(true, |all| all.iter().any(is_record)).into())
     }
 
     fn remove(&self, resource: &str, ending: &str) {
@@ -165,6 +187,7 @@ impl RemovalGuard {
     /// # Errors
     /// The consent cannot be written.
     pub fn accept(&self, removal: &HeldChange) -> io::Result<()> {
+        self.has_records().store(true, Ordering::Relaxed);
         Ok(HeldChange::file(self.path(&removal.resource, "accepted")).save(removal)?)
     }
 

@@ -325,7 +325,7 @@ impl OpenList {
         let place = store.place_of(path, UndoChange::begin(None).micros)?;
         // With a link, a program that has the file open writes on into the kept one.
         if change == PathChange::ByProgram || std::fs::hard_link(original, &place).is_err() {
-            copy_entry((CWD, original), (CWD, &place), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;
+            copy_entry((CWD, original), (CWD, &place))?.map_or(Ok(()), |copy| copy.sync_all())?;
         }
         place.parent().map_or(Ok(()), sync_directory)?;
         self.secured.insert(path.to_owned(), stamp);
@@ -339,7 +339,7 @@ impl OpenList {
         let is_node = is_node(file.mode());
         let copy = self.directory.join(number.to_string()).with_extension(if is_node { NODE_ENDING } else { "" });
         self.next_copy += 1;
-        match copy_entry((CWD, original), (CWD, &copy), u64::MAX) {
+        match copy_entry((CWD, original), (CWD, &copy)) {
             // A container may remove a device, but not make one. Going back then names the entry without a copy.
             Err(error) if is_node && error.kind() == io::ErrorKind::PermissionDenied => return Ok(number),
             result => self.unsynced.extend(result?.map(|_| copy.clone())),

@@ -1,10 +1,10 @@
-//! Keeps a hand edit of a file that contains a secret when mgmt reverts it. The ordinary undo store keeps no such file.
+//! Keeps the versions of files with secrets that mgmt did not write, such as hand edits. The ordinary undo store keeps
+//! no such file.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use mgmt_engine::resource::Cause;
 use parking_lot::Mutex;
 
 use super::undo::{KeptVersion, UndoStore};
@@ -12,15 +12,8 @@ use super::undo::{KeptVersion, UndoStore};
 #[derive(Debug)]
 pub struct SecretEdits {
     pub store: UndoStore,
-    files: Mutex<SecretFiles>,
-}
-
-/// The files of the running graph that contain a secret, except for those of resources with `sensitive: true`.
-#[derive(Debug, Default)]
-pub struct SecretFiles {
-    pub all: BTreeSet<PathBuf>,
-    /// Those that somebody changed before the graph started.
-    pub edited: BTreeSet<PathBuf>,
+    /// The files of the running graph that contain a secret, except for those of resources with `sensitive: true`.
+    files: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl SecretEdits {
@@ -28,7 +21,7 @@ impl SecretEdits {
         Self { store: UndoStore::for_secret_edits(directory), files: Mutex::default() }
     }
 
-    pub fn set_files(&self, files: SecretFiles) {
+    pub fn set_files(&self, files: BTreeSet<PathBuf>) {
         *self.files.lock() = files;
     }
 
@@ -43,10 +36,7 @@ impl SecretEdits {
         self.store.versions()?.iter().filter(|version| paths.contains(&*version.path)).try_for_each(KeptVersion::forget)
     }
 
-    /// Whether a repair of this file reverts an edit that may be kept. A secret that the graph replaces is not kept.
-    pub(super) fn keeps(&self, path: &Path, cause: Cause) -> bool {
-        let files = self.files.lock();
-        let known = if matches!(cause, Cause::Drift | Cause::Poll) { &files.all } else { &files.edited };
-        known.contains(path)
+    pub(super) fn covers(&self, path: &Path) -> bool {
+        self.files.lock().contains(path)
     }
 }

@@ -2,15 +2,16 @@
 //!
 //! A version is `undo/HASH/NAME~MICROSECONDS`, and the link `undo/HASH/path` names its directory. It is a synced copy
 //! with all attributes. Until the copy is synced, a hard link to the old file stands in for it, where one can be made:
-//! that costs the repair next to nothing, and no crash can lose it. There is no index, so several processes need no
-//! lock. A failure here never stops a repair.
+//! that costs the repair next to nothing, and no crash can lose it. A version that is too large for a copy stays
+//! that link. There is no index, so several processes need no lock.
 
 pub mod change;
 pub(super) mod copy;
-pub mod displaced;
 mod prune;
+pub mod room;
 #[cfg(test)]
 mod tests;
+mod whole;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -33,16 +34,16 @@ const PATH_LINK: &str = "path";
 /// The least that a version counts against the size of the store. This also limits their number.
 const VERSION_BYTES_MIN: u64 = 4096;
 
-/// The limits of the store.
+/// The limits of the store. A file that mgmt did not write is kept beyond `file_size`, `files` and `size`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UndoLimits {
-    /// Bytes of one version.
+    /// Bytes of one copy.
     pub file_size: u64,
     /// Versions of one path.
     pub versions: u64,
-    /// Files of one change.
+    /// Copies of one change.
     pub files: u64,
-    /// Bytes of all versions.
+    /// Bytes of the copies of one change, and of all copies that are not the newest of their path.
     pub size: u64,
     /// Days that a version is kept.
     pub days: u64,
@@ -51,6 +52,12 @@ pub struct UndoLimits {
 impl Default for UndoLimits {
     fn default() -> Self {
         Self { file_size: 1 << 20, versions: 20, files: 10_000, size: 256 << 20, days: 7 }
+    }
+}
+
+impl UndoLimits {
+    pub const fn is_disabled(self) -> bool {
+        self.versions == 0 || self.days == 0
     }
 }
 
@@ -71,6 +78,8 @@ pub struct KeptVersion {
 #[derive(Debug)]
 pub struct UndoStore {
     directory: PathBuf,
+    /// Whether its versions contain secrets. A secret that mgmt wrote itself is not kept.
+    is_for_secrets: bool,
     limits: Mutex<UndoLimits>,
     has_grown: AtomicBool,
     /// Whether the last version could not be kept. Only the first failure in a row is logged.
@@ -85,9 +94,9 @@ impl UndoStore {
         Self::at(directory.join("undo"))
     }
 
-    /// The store for reverted edits of files that contain a secret. They are kept for a day, and never shown.
+    /// The store for files that contain a secret. They are kept for a day, and never shown.
     pub fn for_secret_edits(directory: &Path) -> Self {
-        let store = Self::at(directory.join("undo-secret"));
+        let store = Self { is_for_secrets: true, ..Self::at(directory.join("undo-secret")) };
         store.set_limits(UndoLimits { days: 1, ..UndoLimits::default() });
         store
     }
@@ -100,6 +109,7 @@ impl UndoStore {
     pub(super) fn at(directory: PathBuf) -> Self {
         Self {
             directory,
+            is_for_secrets: false,
             limits: Mutex::default(),
             has_grown: false.into(),
             is_failing: false.into(),
@@ -119,6 +129,11 @@ impl UndoStore {
 
     pub fn is_secret(&self, path: &Path) -> bool {
         self.secret_paths.lock().contains(path)
+    }
+
+    /// Whether a version of this size is kept even if mgmt wrote it.
+    pub fn keeps_own(&self, size: u64) -> bool {
+        !self.is_for_secrets && size <= self.limits().file_size
     }
 
     /// The present limits.
@@ -211,5 +226,5 @@ fn remove_stored(stored: &Path) -> io::Result<()> {
 /// # Errors
 /// The copy cannot be written.
 pub fn copy_beside(file: &ResolvedEntry, copy_name: &Path) -> io::Result<()> {
-    copy_entry((file.directory(), file.name()), (file.directory(), copy_name), u64::MAX).map(drop)
+    copy_entry((file.directory(), file.name()), (file.directory(), copy_name)).map(drop)
 }

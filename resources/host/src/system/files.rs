@@ -2,6 +2,7 @@
 
 pub mod fsync;
 pub mod in_place;
+pub mod privacy;
 pub mod security;
 pub mod state;
 pub mod writers;
@@ -14,7 +15,9 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Mode, OFlags, Stat};
+
+pub use privacy::is_world_readable;
 
 /// Starts the names of the temporary files that resources write beside a managed file.
 pub const TEMP_PREFIX: &str = ".mgmt~";
@@ -160,15 +163,24 @@ pub struct FileStamp {
 
 impl FileStamp {
     pub fn of(path: &Path) -> Option<Self> {
-        path.symlink_metadata().ok().map(|file| Self { size: file.len(), modified: (file.mtime(), file.mtime_nsec()) })
+        path.symlink_metadata().ok().map(|file| Self::from(&file))
+    }
+
+    pub const fn size(self) -> u64 {
+        self.size
     }
 }
 
-/// Whether every user can reach and read as much of the path as exists.
-pub fn is_world_readable(path: &Path) -> bool {
-    let Some(real) = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok()) else { return false };
-    real.ancestors()
-        .all(|step| step.metadata().is_ok_and(|it| it.mode() & if it.is_dir() { 0o001 } else { 0o004 } != 0))
+impl From<&fs::Metadata> for FileStamp {
+    fn from(file: &fs::Metadata) -> Self {
+        Self { size: file.len(), modified: (file.mtime(), file.mtime_nsec()) }
+    }
+}
+
+impl From<&Stat> for FileStamp {
+    fn from(file: &Stat) -> Self {
+        Self { size: file.st_size.unsigned_abs(), modified: (file.st_mtime, file.st_mtime_nsec.cast_signed()) }
+    }
 }
 
 /// The contents of a regular file; `None` if it is missing.
@@ -200,17 +212,6 @@ mod tests {
 
     fn replace(path: &Path, text: &str) -> io::Result<File> {
         replace_file(path, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes()))
-    }
-
-    #[test]
-    fn a_file_in_a_closed_directory_is_not_world_readable() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("file");
-        fs::write(&file, "").unwrap();
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o750)).unwrap();
-        assert!(!is_world_readable(&file) && !is_world_readable(&directory.path().join("new/file")));
-        assert!(is_world_readable(Path::new("/etc/passwd")) && is_world_readable(Path::new("/etc/new/file")));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Fault, PlannedEffect, PlannedEffects, Signal};
+use mgmt_host::system::files::is_world_readable;
 use mgmt_host::system::paths::{normalize_path, split_path};
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 use serde_json::{Map, Value};
@@ -95,7 +96,7 @@ impl CallPaths {
 
     /// Whether the module's diff is that of files which all users may read, also afterwards. May block.
     pub(super) fn are_public(&self) -> bool {
-        let is_public = |path: &PathBuf| path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o004 != 0);
+        let is_public = |path: &PathBuf| path.is_file() && is_world_readable(path);
         self.are_complete() && !self.sets_mode && self.written.iter().all(is_public)
     }
 }

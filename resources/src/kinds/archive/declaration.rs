@@ -35,7 +35,9 @@ the `creates` path is missing. mgmt does not otherwise check extracted files for
 extraction. mgmt needs the archive again if you change `sha256` to another checksum or, without `sha256`, change the
 file name in `source`.
 
-Permissions and modification times come from the archive. Zip timestamps without a time zone are read as UTC.
+Permissions and modification times come from the archive. Outside sticky directories, others lose write access, and so
+does the group unless you set `group`. If the existing directory keeps other users out, the new one gets its mode and
+owner. Zip timestamps without a time zone are read as UTC.
 
 ## Upgrades replace the whole directory
 
@@ -49,13 +51,13 @@ The resource fails and keeps the old directory if the new archive is empty or la
 ## Added and edited files
 
 Files that you or an application added or edited, such as uploads, disappear with the old directory. The plan lists
-them, and they count toward the removal limit (`meta.removals`, 20 for the agent). Above the limit, mgmt keeps the old
+them, and they count toward the removal limit (`meta.removals`, by default 20). Above the limit, mgmt keeps the old
 directory until you confirm with `mgmt confirm RESOURCE`.
 
 mgmt backs up these files, whatever their size, and even if the resource is `sensitive`. `mgmt undo /srv/blog/uploads`
 restores the files below that path, for as long as other backups last (7 days by default). If a file cannot be backed
 up, because undo is disabled or the state directory's disk is too small, mgmt waits for confirmation regardless of the
-limit. With `force`, mgmt never waits.
+limit. With `force`, mgmt waits only if the disk is too small.
 
 Caches that are named after an extracted file are backed up, but do not count toward the limit. This covers up to three
 files for each extracted file: in the same directory with the same name before the first dot (`app.js.gz` for
@@ -125,8 +127,8 @@ static FIELDS: &[ParamInfo] = &[
         "force",
         ParamType::Bool,
         "false",
-        "Replace a directory that did not come from an archive, deleting its files. Also skips the confirmation for \
-         added and edited files.",
+        "Replace a directory that did not come from an archive, after a backup of its files. Also lifts the removal \
+         limit for added and edited files.",
     ),
     field(
         "bytes_max",

@@ -11,7 +11,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Removals;
-use mgmt_host::safety::undo::displaced::DisplacedRoom;
+use mgmt_host::safety::removals::removal_item;
+use mgmt_host::safety::undo::room::{BackupRoom, NoBackup};
 
 use super::manifest::KnownChecksums;
 use super::origin::{FileOrigin, FileOrigins, is_record};
@@ -27,7 +28,7 @@ struct ForeignFile {
     path: PathBuf,
     is_derived: bool,
     /// Why no backup can be kept.
-    refusal: Option<&'static str>,
+    refusal: Option<NoBackup>,
 }
 
 /// The foreign files of a tree. Derived files come last.
@@ -35,7 +36,7 @@ struct ForeignFile {
 pub(super) struct ForeignFiles(Vec<ForeignFile>);
 
 impl ForeignFiles {
-    pub(super) fn find(top: BorrowedFd<'_>, mut room: DisplacedRoom, known: &mut KnownChecksums) -> io::Result<Self> {
+    pub(super) fn find(top: BorrowedFd<'_>, mut room: BackupRoom, known: &mut KnownChecksums) -> io::Result<Self> {
         let origins = FileOrigins::read(top)?;
         let (mut files, mut sources) = (Vec::new(), PossibleSources::default());
         walk(top, &mut |entry| {
@@ -68,22 +69,23 @@ impl ForeignFiles {
         self.0.iter().all(|file| file.refusal.is_none())
     }
 
-    /// What counts against the limit on removals. A file without a backup always needs confirmation.
-    pub(super) fn removals(&self, top: &Path) -> Removals {
-        let counted = self.0.iter().filter(|file| !file.is_derived || file.refusal.is_some());
-        let refusals = || self.0.iter().filter_map(|file| file.refusal);
+    /// What counts against the limit on removals. A file without a backup needs confirmation. With `force`, only a file
+    /// for whose backup there is no room does.
+    pub(super) fn removals(&self, top: &Path, force: bool) -> Removals {
+        let is_counted = |file: &&ForeignFile| match file.refusal {
+            Some(NoBackup::NoRoom) => true,
+            Some(NoBackup::Disabled) => !force,
+            None => !force && !file.is_derived,
+        };
+        let counted = || self.0.iter().filter(is_counted);
+        let refusals = || counted().filter_map(|file| file.refusal);
         Removals {
-            items: counted.map(|file| removal_item(&top.join(&file.path))).collect(),
+            items: counted().map(|file| removal_item(&top.join(&file.path))).collect(),
             without_backup: refusals().count(),
-            confirmation_reason: refusals().next().map(str::to_owned),
+            confirmation_reason: refusals().next().map(|why| why.text().to_owned()),
             ..Removals::default()
         }
     }
-}
-
-/// How a path appears in the list that the operator confirms.
-pub(super) fn removal_item(path: &Path) -> String {
-    path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned)
 }
 
 /// For each directory and stem of the archive's members: how many more files may be derived from them.

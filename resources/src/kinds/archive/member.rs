@@ -81,6 +81,8 @@ pub(super) struct MemberChecker {
     pub(super) strip: usize,
     /// Whether set-user-id and set-group-id bits are allowed.
     pub(super) setuid: bool,
+    /// Whether members keep their group's write access. Others never do, except in a sticky directory.
+    pub(super) lets_group_write: bool,
     member_count: u64,
     /// Files that are skipped because `strip` removes their whole path: their number, and the first names.
     skipped_count: u64,
@@ -89,7 +91,7 @@ pub(super) struct MemberChecker {
 
 impl MemberChecker {
     pub(super) const fn new(strip: usize, setuid: bool) -> Self {
-        Self { strip, setuid, member_count: 0, skipped_count: 0, skipped_names: Vec::new() }
+        Self { strip, setuid, lets_group_write: false, member_count: 0, skipped_count: 0, skipped_names: Vec::new() }
     }
 
     /// Checks a member. `None`: it is skipped, because `strip` removes its whole path.
@@ -144,12 +146,14 @@ impl MemberChecker {
         if path == Path::new(MARKER_FILE) {
             return Err("this name is reserved for mgmt's marker file".to_owned());
         }
+        let mode = raw.mode & if self.lets_group_write { !0o002 } else { !0o022 };
         let entry = match raw.member_type {
             MemberType::File if raw.mode & 0o6000 != 0 && !self.setuid => {
                 return Err(format!("it has the mode {:04o}, and setuid is not set", raw.mode & 0o7777));
             }
-            MemberType::File => NewEntry::File(raw.mode & 0o6777),
-            MemberType::Directory => NewEntry::Directory(raw.mode & 0o777),
+            MemberType::File => NewEntry::File(mode & 0o6777),
+            MemberType::Directory if raw.mode & 0o1000 != 0 => NewEntry::Directory(raw.mode & 0o1777),
+            MemberType::Directory => NewEntry::Directory(mode & 0o777),
             MemberType::Symlink => NewEntry::Symlink(contained_target(&path, &raw.target)?),
             MemberType::Hardlink => {
                 let target = self.strip_names(&relative_names(&raw.target)?);
@@ -311,7 +315,11 @@ mod tests {
         let allowed = MemberChecker::new(0, true).check(&file).unwrap().unwrap();
         assert_eq!(allowed.entry, NewEntry::File(0o4755));
         let sticky = RawMember { mode: 0o7777, ..raw("d", MemberType::Directory, "") };
-        assert_eq!(admitted(0, &sticky), "d 777");
+        assert_eq!(admitted(0, &sticky), "d 1777");
+        let open = RawMember { mode: 0o777, ..raw("d", MemberType::Directory, "") };
+        assert_eq!(admitted(0, &open), "d 755");
+        let shared = MemberChecker { lets_group_write: true, ..MemberChecker::new(0, false) }.check(&open);
+        assert_eq!(shared.unwrap().unwrap().entry, NewEntry::Directory(0o775));
         assert_eq!(admitted(0, &raw("null", MemberType::Unsupported("a device"), "")), "it is a device");
     }
 }

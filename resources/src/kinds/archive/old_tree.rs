@@ -1,8 +1,9 @@
 //! Removes the tree in the staging directory: the old version after a swap, or what an interrupted run left there.
 //!
-//! Each foreign file moves to the store of displaced files first. A file that cannot be kept stays where it is, unless
+//! Each foreign file moves to the undo store first. A file that cannot be kept stays where it is, unless
 //! the operator has confirmed its loss. The marker goes last, so a later run continues an interrupted removal in the
-//! same way. A tree without a marker is an unfinished new one, or one that `force` has replaced.
+//! same way. A tree without a marker is an unfinished new one, or one that `force` has replaced, whose
+//! files are therefore kept before the swap.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,12 +15,12 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::safety::change::Change;
-use mgmt_host::safety::undo::displaced::DisplacedRoom;
+use mgmt_host::safety::removals::removal_item;
+use mgmt_host::safety::undo::room::BackupRoom;
 use mgmt_host::shell::quoted_if_needed;
 use mgmt_host::system::files::{if_present, ignore_missing};
 
 use super::Archive;
-use super::foreign::removal_item;
 use super::manifest::{KnownChecksums, is_manifest};
 use super::marker::MARKER_FILE;
 use super::origin::{FileOrigin, FileOrigins, is_record};
@@ -102,7 +103,7 @@ struct OldTree<'a> {
     path: &'a Path,
     change: &'a Change<'a>,
     origins: FileOrigins,
-    room: DisplacedRoom,
+    room: BackupRoom,
     /// The removals that the operator has confirmed.
     accepted: BTreeSet<String>,
     /// The directories above kept files, which `mgmt undo` needs to put those back.
@@ -125,18 +126,7 @@ pub(super) fn remove(
     if matches!(origins, FileOrigins::AllForeign) {
         return target.remove_staging(stop).map(|()| RemovedFiles::default());
     }
-    let guard = archive.host.safety.removals.as_ref();
-    let mut tree = OldTree {
-        archive,
-        path: target.path(),
-        change,
-        origins,
-        room: archive.room_for_backups(top.as_fd()).map_err(fault)?,
-        accepted: guard.map(|guard| guard.accepted(&archive.removal_owner.resource)).unwrap_or_default(),
-        needed_directories: BTreeSet::new(),
-        has_kept_members: false,
-        removed: RemovedFiles::default(),
-    };
+    let mut tree = OldTree::new(archive, target, change, origins).map_err(fault)?;
     for _ in 0..PASSES_MAX {
         walk(top.as_fd(), &mut |entry| match stop.urgency() {
             Urgency::None => tree.remove_entry(entry, known),
@@ -153,14 +143,39 @@ pub(super) fn remove(
     Err(fault(io::Error::other("another program keeps adding files to it. Stop that program")))
 }
 
-impl OldTree<'_> {
-    fn remove_entry(&mut self, entry: TreeEntry<'_>, known: &mut KnownChecksums) -> io::Result<()> {
-        if is_record(entry) {
-            return Ok(());
-        }
-        let mut flags = AtFlags::empty();
+/// Keeps all files of a directory that did not come from an archive.
+pub(super) fn back_up_all(archive: &Archive, target: &TargetDir, change: &Change<'_>) -> Result<RemovedFiles, Fault> {
+    let back_up = || {
+        let mut tree = OldTree::new(archive, target, change, FileOrigins::AllForeign)?;
+        walk(target.open()?.as_fd(), &mut |entry| tree.back_up(entry, &mut KnownChecksums::default()))?;
+        Ok(tree.removed.with_caches_last())
+    };
+    back_up().map_err(|error: io::Error| Fault::path("replace", target.path(), error))
+}
+
+impl<'a> OldTree<'a> {
+    fn new(
+        archive: &'a Archive,
+        target: &'a TargetDir,
+        change: &'a Change<'a>,
+        origins: FileOrigins,
+    ) -> io::Result<Self> {
+        let guard = archive.host.safety.removals.as_ref();
+        Ok(Self {
+            archive,
+            path: target.path(),
+            change,
+            origins,
+            room: archive.room_for_backups(target.path())?,
+            accepted: guard.map(|guard| guard.accepted(&archive.removal_owner.resource)).unwrap_or_default(),
+            needed_directories: BTreeSet::new(),
+            has_kept_members: false,
+            removed: RemovedFiles::default(),
+        })
+    }
+
+    fn back_up(&mut self, entry: TreeEntry<'_>, known: &mut KnownChecksums) -> io::Result<()> {
         if entry.status.file_type() == FileType::Directory {
-            flags = AtFlags::REMOVEDIR;
             if self.needed_directories.contains(entry.path) {
                 self.keep(entry).or_else(|error| self.tolerate_loss(entry, &error))?;
             }
@@ -175,6 +190,15 @@ impl OldTree<'_> {
                 FileOrigin::Foreign => self.keep_foreign(entry)?,
             }
         }
+        Ok(())
+    }
+
+    fn remove_entry(&mut self, entry: TreeEntry<'_>, known: &mut KnownChecksums) -> io::Result<()> {
+        if is_record(entry) {
+            return Ok(());
+        }
+        self.back_up(entry, known)?;
+        let flags = if entry.status.file_type() == FileType::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         match unlinkat(entry.parent, entry.name, flags) {
             // The next pass finds what has arrived in the meantime.
             Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY | Errno::EXIST) => Ok(()),
@@ -184,14 +208,14 @@ impl OldTree<'_> {
 
     /// Returns whether the entry still existed.
     fn keep(&mut self, entry: TreeEntry<'_>) -> io::Result<bool> {
-        let kept = self.change.keep_displaced(entry.parent, entry.name, &self.path.join(entry.path));
+        let kept = self.change.keep_removed(entry.parent, entry.name, &self.path.join(entry.path));
         self.needed_directories.extend(entry.path.parent().map(Path::to_owned));
         Ok(if_present(kept)?.is_some())
     }
 
     /// It is probably a member of the old archive, so it is kept only where that costs no copy.
     fn keep_unverified(&mut self, entry: TreeEntry<'_>) -> io::Result<()> {
-        if self.room == DisplacedRoom::Links && !self.archive.sensitive {
+        if self.room == BackupRoom::Unlimited && !self.archive.sensitive {
             self.has_kept_members |= self.keep(entry).or_else(|error| self.tolerate_loss(entry, &error))?;
         }
         Ok(())
@@ -199,7 +223,7 @@ impl OldTree<'_> {
 
     fn keep_foreign(&mut self, entry: TreeEntry<'_>) -> io::Result<()> {
         let kept = match self.room.refusal(entry.status.size) {
-            Some(why) => Err(io::Error::other(why)),
+            Some(why) => Err(io::Error::other(why.text())),
             None => self.keep(entry),
         };
         match kept {
@@ -214,7 +238,8 @@ impl OldTree<'_> {
 
     /// Fails unless the entry may be removed without a backup.
     fn tolerate_loss(&self, entry: TreeEntry<'_>, cause: &io::Error) -> io::Result<bool> {
-        let needs_confirmation = !self.archive.force && self.archive.host.safety.removals.is_some();
+        let is_forced = self.archive.force && self.room == BackupRoom::Disabled;
+        let needs_confirmation = !is_forced && self.archive.host.safety.removals.is_some();
         if !needs_confirmation || self.accepted.contains(&removal_item(&self.path.join(entry.path))) {
             return Ok(false);
         }
@@ -232,7 +257,7 @@ impl OldTree<'_> {
         }
         // If `mgmt undo` brings back old members, the directory must not pass for the new version.
         if self.has_kept_members {
-            ignore_missing(self.change.keep_displaced(top, Path::new(MARKER_FILE), &self.path.join(MARKER_FILE)))?;
+            ignore_missing(self.change.keep_removed(top, Path::new(MARKER_FILE), &self.path.join(MARKER_FILE)))?;
         }
         // The marker sorts first. Without its manifest, it would stand for a tree of an earlier release.
         names.iter().try_for_each(|name| ignore_missing(unlinkat(top, name, AtFlags::empty()).map_err(Into::into)))

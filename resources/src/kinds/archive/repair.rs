@@ -2,7 +2,9 @@
 //!
 //! Unpacking may take minutes, so the foreign files are counted again just before the swap.
 
+use std::fs::File;
 use std::io::{self, Seek as _};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
 use rustix::fs::{AtFlags, Mode, statat};
@@ -19,7 +21,6 @@ use super::old_tree::{self, RemovedFiles};
 use super::target_dir::{StagingDir, TargetDir, TargetState};
 use super::tree::TreeWriter;
 use super::{Archive, ArchiveCheckError, unpack_members};
-use crate::kinds::common::file_names::list_names;
 use crate::kinds::file;
 
 /// Default limit of the unpacked size: the larger one of this size and [`DEFAULT_EXPANSION_MAX`] times the size of the
@@ -42,7 +43,8 @@ struct NewTree<'a> {
 }
 
 enum SwapOutcome<'a> {
-    Swapped(Change<'a>),
+    /// With the files of a directory that did not come from an archive.
+    Swapped(Box<Change<'a>>, Option<RemovedFiles>),
     Held(Deferral),
 }
 
@@ -67,8 +69,8 @@ impl<'a> Repair<'a> {
         let left_over = self.remove_leftovers().map_err(Fault::untouched)?;
         self.log(&left_over);
         let NewTree { staging, member_count } = self.build_tree().await.map_err(Fault::untouched)?;
-        let change = match self.swap(staging).await.map_err(Fault::untouched)? {
-            SwapOutcome::Swapped(change) => change,
+        let (change, replaced) = match self.swap(staging).await.map_err(Fault::untouched)? {
+            SwapOutcome::Swapped(change, replaced) => (change, replaced),
             SwapOutcome::Held(deferral) => return Ok(Applied::Deferred { deferral, done: None }),
         };
         let fault = |error| Fault::path("sync", self.target.path(), error);
@@ -81,10 +83,10 @@ impl<'a> Repair<'a> {
             RemovedFiles::default()
         });
         let plural = if member_count == 1 { "" } else { "s" };
-        Ok(self.report(&format!("unpacked, {member_count} member{plural}"), &removed))
+        Ok(self.report(&format!("unpacked, {member_count} member{plural}"), &replaced.unwrap_or(removed)))
     }
 
-    fn keep(&self) -> Keep {
+    fn keep(&self) -> Keep<'static> {
         Keep::by_sensitivity(self.archive.sensitive)
     }
 
@@ -94,7 +96,7 @@ impl<'a> Repair<'a> {
     }
 
     fn describe(&self, removed: &RemovedFiles) -> Option<String> {
-        let days = self.archive.host.safety.undo.as_ref().map_or(0, |store| store.displaced().days());
+        let days = self.archive.host.safety.undo.as_ref().map_or(0, |store| store.limits().days);
         removed.describe(self.target.path(), days, self.archive.sensitive)
     }
 
@@ -126,8 +128,7 @@ impl<'a> Repair<'a> {
         let bytes_max = archive.bytes_max.unwrap_or(default_max);
         (&file).seek(io::SeekFrom::Start(0)).map_err(read_fault)?;
         let tree = TreeWriter::new(top, user, group);
-        let tree = unpack_members(&file, tree, bytes_max, (archive.strip, archive.drop), archive.setuid, stop)
-            .map_err(source_fault)?;
+        let tree = unpack_members(&file, tree, bytes_max, archive, stop).map_err(source_fault)?;
         if FileStamp::of(&file).map_err(read_fault)? != stamp {
             return Err(Fault::path("unpack", &archive.source, "it changed while it was being unpacked"));
         }
@@ -145,9 +146,23 @@ impl<'a> Repair<'a> {
         self.check_unpacked(&staging, tree.is_empty, &self.target.state()?).map_err(source_fault)?;
         staging.label()?;
         let member_count = tree.count;
-        let synced = archive.host.fsync.sync_file_system(tree.finish()?.into()).await;
+        let top = File::from(tree.finish()?);
+        self.keep_closed(&top, (user, group)).map_err(|error| Fault::path("set the mode of", path, error))?;
+        let synced = archive.host.fsync.sync_file_system(top).await;
         synced.map_err(|error| Fault::path("sync", path, error))?;
         Ok(NewTree { staging, member_count })
+    }
+
+    /// If the present directory keeps other users out, so does the new one. `user` and `group` are the declared ones.
+    fn keep_closed(&self, top: &File, (user, group): (Option<u32>, Option<u32>)) -> io::Result<()> {
+        let present = self.target.open().and_then(|present| present.metadata());
+        // The swap reports an entry that is no directory.
+        let Some(present) = present.ok().filter(|present| !Mode::from_raw_mode(present.mode()).contains(Mode::XOTH))
+        else {
+            return Ok(());
+        };
+        fchown(top, user.or(Some(present.uid())), group.or(Some(present.gid())))?;
+        top.set_permissions(present.permissions())
     }
 
     /// Checks that the new directory may replace the old one: it is not empty, and has what `creates` names.
@@ -178,10 +193,6 @@ impl<'a> Repair<'a> {
         if let Some(deferral) = self.hold(&state)? {
             return Ok(SwapOutcome::Held(deferral));
         }
-        if state == TargetState::ForeignFiles && !self.archive.sensitive {
-            let names = list_names(&self.archive.foreign_files(self.target, &mut self.known)?.names());
-            names.inspect(|names| tracing::warn!("{}: `force` discards {names}", path.display()));
-        }
         let change = host.safety.change(&[(path.to_owned(), PathChange::Tree)], self.context.cause, self.keep())?;
         change.staged(&self.target.staging_path(), path);
         change.sync(&host.fsync).await;
@@ -190,18 +201,20 @@ impl<'a> Repair<'a> {
         if let Some(deferral) = self.hold(&state)? {
             return Ok(SwapOutcome::Held(deferral));
         }
+        let is_foreign = state == TargetState::ForeignFiles;
+        let replaced = is_foreign.then(|| old_tree::back_up_all(self.archive, self.target, &change)).transpose()?;
         staging.swap_into_place(&state)?;
-        Ok(SwapOutcome::Swapped(change))
+        Ok(SwapOutcome::Swapped(Box::new(change), replaced))
     }
 
     /// Holds the repair if the files that are in the directory now need confirmation. Fails if it cannot be replaced.
     fn hold(&mut self, state: &TargetState) -> Result<Option<Deferral>, Fault> {
         let Archive { host, removal_owner, force, .. } = self.archive;
         self.archive.check_state(self.target.path(), state)?;
-        let (TargetState::Unpacked(_), Some(guard), false) = (state, &host.safety.removals, force) else {
+        let (TargetState::Unpacked(_) | TargetState::ForeignFiles, Some(guard)) = (state, &host.safety.removals) else {
             return Ok(None);
         };
-        let removals = self.archive.foreign_files(self.target, &mut self.known)?.removals(self.target.path());
+        let removals = self.archive.foreign_files(self.target, &mut self.known)?.removals(self.target.path(), *force);
         Ok(guard
             .objection(removal_owner, &removals)
             .map(|reason| guard.hold(&HeldChange::removal(&removal_owner.resource, reason, removals.items))))

@@ -128,11 +128,9 @@ impl Resource for Crontab {
         let files = drift.spool_files.iter().filter(|path| path.parent().is_some_and(is_directory));
         let files: Vec<_> =
             files.filter(|path| !is_directory(path)).map(|path| (path.clone(), PathChange::ByProgram)).collect();
-        let mut change = self
-            .host
-            .safety
-            .change(&files, context.cause, Keep::by_sensitivity(self.sensitive))
-            .map_err(Fault::untouched)?;
+        let held_as = self.entry.lines.as_ref().and(context.id.as_ref());
+        let keep = Keep { held_as, ..Keep::by_sensitivity(self.sensitive) };
+        let mut change = self.host.safety.change(&files, context.cause, keep).map_err(Fault::untouched)?;
         change.sync(&self.host.fsync).await;
         let output = self.tool("-").input(version.after).run().await?;
         let result = match self.sensitive && !output.status.success() {

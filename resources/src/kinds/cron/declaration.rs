@@ -31,7 +31,7 @@ const DEFAULT_ACCURACY: Duration = Duration::from_secs(1);
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "cron",
-    traits: KindTraits::RESTORED,
+    traits: KindTraits { private_fields: &["stdin"], ..KindTraits::RESTORED },
     summary: "runs a command on a schedule, with a systemd timer or in a crontab",
     notes: "\
 By default, mgmt writes `mgmt-NAME.timer` and `mgmt-NAME.service` to /etc/systemd/system, then enables and starts the
@@ -44,6 +44,10 @@ lines that start with `export`. Processes that it starts in the background keep 
 
 Runs never overlap. `journalctl -u mgmt-NAME` shows the output, and `systemctl list-timers` shows the next run.
 `state: absent` stops the timer and removes both units, but lets a running command finish.
+
+All users can read a unit's settings with `systemctl show`. A job that is `sensitive` or contains a secret therefore
+keeps its `cmd` and `stdin` in `mgmt-NAME.sh`, beside the units, which only root can read. The arguments of the programs
+that it runs are still visible in `ps`, so pass secrets in `stdin`.
 
 ## Failed runs
 
@@ -228,21 +232,28 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     }
     let job = job.filter(|_| wanted);
     let mode = if context.sensitive { "0600" } else { "0644" };
-    let file = |suffix: &str, text: fn(&str, &CronJob) -> String| {
-        let path = Path::new(UNIT_DIRECTORY).join(format!("{stem}.{suffix}"));
-        let contents = job.as_ref().map(|job| text(context.original_name, job).into_bytes());
-        FileResource::with_contents(&path, contents, mode, context).map(|file| (path, file))
-    };
-    let (timer_path, timer) = file("timer", units::timer_text)?;
-    let (service_path, service) = file("service", units::service_text)?;
+    let [timer_path, service_path, script_path] =
+        ["timer", "service", "sh"].map(|suffix| Path::new(UNIT_DIRECTORY).join(format!("{stem}.{suffix}")));
+    let file =
+        |path, text: Option<String>| FileResource::with_contents(path, text.map(String::into_bytes), mode, context);
+    let name = context.original_name;
+    let script_file = context.sensitive.then_some(&*script_path);
+    let timer = file(&timer_path, job.as_ref().map(|job| units::timer_text(name, job)))?;
+    let service = file(&service_path, job.as_ref().map(|job| units::service_text(name, job, script_file)))?;
+    let script = file(&script_path, script_file.and(job.as_ref()).map(units::script_text))?;
     let object =
         ManagedObject::new(format!("the timer {stem}.timer"), Evidence::Exists(timer_path.clone()), PruneRule::Always);
     let object = object.removed_by(Declaration::absent(INFO.name, context.original_name, params, &[]));
     let mut relations = relations(&stem, job.as_ref(), timer_path, service_path);
+    if context.sensitive {
+        relations.provides.extend(job.is_some().then(|| DependencyKey::Path(script_path.clone())));
+        relations.also_writes.push(script_path);
+    }
     let host = HostRef(Arc::clone(context.host));
     relations.objects = [object.unwanted_if(!wanted)].into();
     let resource = format!("{}[{}]", INFO.name, context.name);
-    let cron = Cron { resource, stem, job, timer, service, host, schedule_validated: ScheduleValidated::default() };
+    let cron =
+        Cron { resource, stem, job, timer, service, script, host, schedule_validated: ScheduleValidated::default() };
     Ok(BuiltResource { resource: Arc::new(cron), relations, warnings })
 }
 

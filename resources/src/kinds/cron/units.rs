@@ -1,6 +1,7 @@
 //! Produces the text of the timer unit and of the service unit that it starts. Pure.
 
 use std::fmt::Write as _;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::kinds::cron::command::{CronCommand, INPUT_END};
@@ -34,7 +35,8 @@ pub(super) fn unit_stem(name: &str) -> Result<String, String> {
 }
 
 /// The text of the service unit. Like cron, it reads /etc/environment, and leaves background processes running.
-pub(super) fn service_text(name: &str, job: &CronJob) -> String {
+/// With `script_file`, the shell reads its script from that file, because all users can read the settings of a unit.
+pub(super) fn service_text(name: &str, job: &CronJob, script_file: Option<&Path>) -> String {
     let mut text = header_text(name);
     if job.schedule == Schedule::Boot {
         // As cron itself: home directories and users of the network are there.
@@ -43,15 +45,27 @@ pub(super) fn service_text(name: &str, job: &CronJob) -> String {
     text.push_str("\n[Service]\nType=oneshot\n");
     push_setting(&mut text, "User", job.user.as_deref().unwrap_or("root"));
     text.push_str("Environment=SHELL=/bin/sh\n");
+    let script = match script_file {
+        Some(file) => {
+            // systemd opens the file before it changes to the job's user.
+            push_setting(&mut text, "StandardInput", &format!("file:{}", file.display()));
+            r#"script=$(cat) && exec </dev/null && eval "$script""#.to_owned()
+        }
+        None => script_text(job),
+    };
+    push_setting(&mut text, "ExecStart", &format!("/bin/sh -c {}", quote_argument(&script)));
+    text.push_str("EnvironmentFile=-/etc/environment\nKillMode=process\n");
+    text
+}
+
+/// What the shell runs.
+pub(super) fn script_text(job: &CronJob) -> String {
     let CronCommand { shell_text, input } = &job.command;
     let input = input.as_ref().map_or_else(String::new, |input| {
         let line_end = if input.is_empty() || input.ends_with('\n') { "" } else { "\n" };
         format!("exec <<'{INPUT_END}'\n{input}{line_end}{INPUT_END}\n")
     });
-    let script = format!("{SHELL_PREAMBLE}{input}{shell_text}");
-    push_setting(&mut text, "ExecStart", &format!("/bin/sh -c {}", quote_argument(&script)));
-    text.push_str("EnvironmentFile=-/etc/environment\nKillMode=process\n");
-    text
+    format!("{SHELL_PREAMBLE}{input}{shell_text}")
 }
 
 /// The text of the timer unit.
@@ -124,7 +138,7 @@ mod tests {
         let job = job("echo \"$HOME\" 100% \\ ; date\ntrue\u{1}");
         let preamble = r#"export HOME=\"$${HOME:-/}\"; cd \"$$HOME\" 2>/dev/null || cd /\n"#;
         assert_eq!(
-            service_text("x", &job),
+            service_text("x", &job, None),
             format!(
                 "# Made by mgmt for cron[x]: changes are undone.\n[Unit]\nDescription=cron[x]\n\n[Service]\n\
                  Type=oneshot\nUser=backup\nEnvironment=SHELL=/bin/sh\nExecStart=/bin/sh -c \"{preamble}echo \
@@ -144,7 +158,7 @@ mod tests {
     fn a_job_at_boot_and_its_input() {
         let command = CronCommand { shell_text: "cat".into(), input: Some("a\nb".into()) };
         let job = CronJob { schedule: Schedule::Boot, command, user: None, ..job("") };
-        let service = service_text("x", &job);
+        let service = service_text("x", &job, None);
         assert!(service.contains("\nAfter=remote-fs.target") && service.contains("\nUser=root\n"), "{service}");
         let input = r"exec <<'END_OF_MGMT_INPUT'\na\nb\nEND_OF_MGMT_INPUT\ncat";
         assert!(service.contains(&format!("{input}\"\n")), "{service}");

@@ -23,7 +23,7 @@ use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
 
 /// The extended attribute that contains a file's access control list.
-const ACL: &[u8] = b"system.posix_acl_access";
+pub(super) const ACL: &[u8] = b"system.posix_acl_access";
 
 /// The desired owner and group, as numbers. `None` is not managed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

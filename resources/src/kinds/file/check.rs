@@ -3,6 +3,8 @@
 //! A check writes nothing. It finds everything that would make the repair fail, so that a plan can be trusted. Checking
 //! a file that is as desired costs two opens, one `fstat` and one read, and allocates nothing.
 
+mod directory;
+
 use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -10,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::resource::{CheckResult, Fault};
-use mgmt_host::HostServices;
+use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
-use mgmt_host::system::watches::touched::TouchedPaths;
+use mgmt_host::safety::change::UndoCopies;
 use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -22,16 +24,16 @@ use tokio::time::Instant;
 use crate::kinds::file::attributes::{self, OwnerIds, file_type};
 use crate::kinds::file::compared::{ContentsMemory, is_worth_remembering};
 use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_MAX};
-use crate::kinds::file::desired::{DesiredType, FileSpec};
+use crate::kinds::file::desired::{DIRECTORY_MODE, DesiredType, FILE_MODE, FileSpec};
 use crate::kinds::file::drift::{self, FileDifference, FileDrift, FileRepair};
 use crate::kinds::file::entry_ref::EntryRef;
-use crate::kinds::file::other_resources::MembersOfOthers;
+use crate::kinds::file::last_access::{LastAccess, record_access};
+use crate::kinds::file::modes::FileMode;
 use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::{self, PathRelation, ProtectedPaths};
 use crate::kinds::file::remove::{self, contains_mount};
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
-use crate::kinds::file::tree::watched::{DueMembers, TreeCheck, TreePremises};
-use crate::kinds::file::tree::{TreeAction, TreeComparison, TreeScope, TreeStep};
+use crate::kinds::file::tree::watched::TreeCheck;
 
 /// Why a check did not finish.
 #[derive(Debug)]
@@ -61,10 +63,14 @@ pub(super) enum PathForecast {
 
 /// One check of a path.
 pub(super) struct FileCheck<'a> {
-    pub(super) desired: &'a Arc<FileSpec>,
-    pub(super) parent_dir: ParentDir,
-    pub(super) host: &'a HostServices,
+    /// For the entry at the path. A directory that does not belong to its copied tree has no desired owner or mode.
+    pub(super) desired: Arc<FileSpec>,
     pub(super) ids: OwnerIds,
+    /// For the members of a directory.
+    pub(super) declared: &'a FileSpec,
+    pub(super) declared_ids: OwnerIds,
+    pub(super) parent_dir: ParentDir,
+    pub(super) host: &'a HostRef,
     pub(super) security: Option<Arc<WantedSecurity>>,
     pub(super) forecast: PathForecast,
     /// Whether the check runs on a thread that may block.
@@ -82,6 +88,8 @@ pub(super) struct CheckMemory<'a> {
     /// `None` if nothing is remembered.
     pub(super) epoch: Option<u64>,
     pub(super) plan_start: Option<Instant>,
+    /// Whether the check updates the host's records of files.
+    pub(super) keeps_records: bool,
     pub(super) tree: Option<TreeCheck<'a>>,
     pub(super) contents: Option<ContentsMemory<'a>>,
 }
@@ -92,11 +100,11 @@ type FileCheckResult = Result<CheckResult<FileDrift>, FileCheckError>;
 type PresentEntry = (Stat, Result<File, Errno>);
 
 impl FileCheck<'_> {
-    pub(super) fn run(&self) -> FileCheckResult {
-        match &self.desired.entry_type {
+    pub(super) fn run(self) -> FileCheckResult {
+        match &self.declared.entry_type {
             DesiredType::Absent { is_directory } => self.check_absent(*is_directory),
             DesiredType::File(contents) => self.check_file(contents),
-            DesiredType::Directory(source) => self.check_directory(source.as_deref()),
+            DesiredType::Directory(_) => self.for_own_directory()?.check_directory(),
             DesiredType::Link(target) => self.check_link(target),
         }
     }
@@ -107,15 +115,20 @@ impl FileCheck<'_> {
 
     /// The entry at the path, through which it is examined and opened.
     fn entry_ref(&self) -> Result<EntryRef<'_>, Fault> {
-        self.parent_dir.entry_or_fault(self.desired)
+        self.parent_dir.entry_or_fault(&self.desired)
     }
 
     fn drifted(&self, differences: Vec<FileDifference>, repair: FileRepair, present: Option<Stat>) -> FileCheckResult {
         self.check_unprotected()?;
         let missing_parents =
             if present.is_none() && self.creates_parents() { self.count_missing_parents()? } else { 0 };
-        let drift = FileDrift::new(self.desired, self.ids, differences, repair, present);
-        let drift = FileDrift { security: self.security.clone(), missing_parents, ..drift };
+        let drift = FileDrift::new((&self.desired, self.host), self.ids, differences, repair, present);
+        let mut drift = FileDrift { security: self.security.clone(), missing_parents, ..drift };
+        if present.is_none() {
+            let last = LastAccess::of(&self.host.safety.file_records, self.path(), drift.wanted_type(), self.ids);
+            drift.last_bits = last.bits;
+            drift.ids = last.ids;
+        }
         self.check_security_possible(&drift)?;
         Ok(CheckResult::Drifted(drift))
     }
@@ -144,14 +157,28 @@ impl FileCheck<'_> {
             let fd = self.entry_ref()?.open_path(OFlags::empty())?;
             let entry = SecuredEntry { fd: fd.as_fd(), path: self.path(), file_type: file_type(&stat) };
             stat = security.plain_stat(entry, stat)?;
-            changes = security.changes(entry, drift::wanted_bits(self.desired, self.ids, &stat))?;
+            changes = security.changes(entry, drift::wanted_bits(&self.desired, self.ids, &stat))?;
         }
-        drift::attribute_differences(self.desired, self.ids, &stat, accounts, differences);
+        if self.memory.keeps_records {
+            self.record_access(&stat);
+        }
+        drift::attribute_differences(&self.desired, self.ids, &stat, accounts, differences);
         for change in changes {
             let [actual, wanted] = change.describe(accounts);
             differences.push(FileDifference::Security { attribute: change.attribute, actual, wanted });
         }
         Ok(stat)
+    }
+
+    fn record_access(&self, stat: &Stat) {
+        let is_directory = file_type(stat) == FileType::Directory;
+        let is_usual_mode = |bits| {
+            bits == if is_directory { DIRECTORY_MODE } else { FILE_MODE }
+                || matches!(self.desired.mode_for(is_directory), Some(FileMode::Exact(_)))
+                || bits == self.desired.new_mode(None)
+        };
+        let manages_acl = self.desired.options.security.as_ref().is_some_and(|spec| spec.manages_acl());
+        record_access(&self.host.safety.file_records, (self.path(), stat), self.ids, manages_acl, is_usual_mode);
     }
 
     fn check_length(&self, length: u64) -> Result<(), FileCheckError> {
@@ -162,7 +189,7 @@ impl FileCheck<'_> {
         if self.forecast != PathForecast::Present {
             return Ok(None);
         }
-        match self.parent_dir.entry(self.desired).and_then(EntryRef::stat) {
+        match self.parent_dir.entry(&self.desired).and_then(EntryRef::stat) {
             Ok(stat) => Ok(Some(stat)),
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
             Err(error) => Err(Fault::path("inspect", self.path(), error)),
@@ -174,7 +201,7 @@ impl FileCheck<'_> {
         if self.forecast != PathForecast::Present {
             return Ok(None);
         }
-        match self.parent_dir.entry(self.desired).and_then(|entry| entry.open(OFlags::empty())) {
+        match self.parent_dir.entry(&self.desired).and_then(|entry| entry.open(OFlags::empty())) {
             Ok(fd) => {
                 let stat = fstat(&fd).map_err(|error| Fault::path("inspect", self.path(), error))?;
                 Ok(Some((stat, Ok(fd.into()))))
@@ -228,6 +255,12 @@ impl FileCheck<'_> {
             if !self.has_contents(&file, &stat, &stream)? {
                 stream.check_readable()?;
                 differences.push(FileDifference::Contents);
+            } else if self.memory.keeps_records
+                && !self.desired.is_edit
+                && !matches!(stream, ContentStream::Produced(_))
+            {
+                let copies = UndoCopies::by_sensitivity(self.desired.sensitive);
+                self.host.safety.note_declared_version(self.path(), (&stat).into(), copies);
             }
         }
         let needs_new_file = managed && attributes::has_other_links(self.desired.confined_to.is_some(), &stat);
@@ -313,130 +346,13 @@ impl FileCheck<'_> {
         let difference = if actual != target {
             FileDifference::Target { actual, wanted: target.to_path_buf() }
         } else if self.ids.would_trust_link(&stat) {
-            drift::owner_difference(self.desired, &stat, &self.host.accounts)
+            drift::owner_difference(&self.desired, &stat, &self.host.accounts)
         } else {
             return self.check_attributes(stat, Vec::new());
         };
         self.check_replaceable(&stat)?;
         attributes::check_chown(self.path(), self.ids, None)?;
         self.drifted(vec![difference], FileRepair::Link { remove_first: false }, Some(stat))
-    }
-
-    fn check_directory(&self, source: Option<&Path>) -> FileCheckResult {
-        let is_tree = self.desired.is_tree();
-        if is_tree && !self.may_block {
-            return Err(FileCheckError::TooSlow);
-        }
-        if self.warn && self.desired.graph_paths.waiting_purges.contains(self.path()) {
-            if !self.may_block {
-                return Err(FileCheckError::TooSlow);
-            }
-            self.report_waiting_purge(source);
-        }
-        let check = match self.present_entry()? {
-            None if !self.desired.create => return Ok(CheckResult::Converged),
-            None => {
-                self.check_creatable()?;
-                attributes::check_chown(self.path(), self.ids, None)?;
-                self.drifted(vec![FileDifference::Missing], FileRepair::Directory { remove_first: false }, None)?
-            }
-            Some(stat) if file_type(&stat) == FileType::Directory => self.check_attributes(stat, Vec::new())?,
-            Some(stat) if !self.desired.options.replace => return self.check_attributes(stat, Vec::new()),
-            Some(stat) => {
-                self.replace_wrong_type(&stat, FileType::Directory, |_| FileRepair::Directory { remove_first: true })?
-            }
-        };
-        if is_tree { self.check_members(check, source) } else { Ok(check) }
-    }
-
-    /// Adds the differences below a directory.
-    fn check_members(&self, check: CheckResult<FileDrift>, source: Option<&Path>) -> FileCheckResult {
-        if let CheckResult::Drifted(drift) = &check
-            && drift.becomes_inaccessible()
-        {
-            let why = format!("mode {:04o} would make it inaccessible to mgmt", drift.final_bits());
-            return Err(Fault::path("manage the contents of", self.path(), why).into());
-        }
-        let will_be_created =
-            matches!(&check, CheckResult::Drifted(FileDrift { repair: FileRepair::Directory { .. }, .. }));
-        let directory = match will_be_created {
-            true => None,
-            false => Some(self.entry_ref()?.open_directory().map_err(|error| Fault::path("read", self.path(), error))?),
-        };
-        let steps = self.member_steps(directory.as_ref(), source, self.desired.purge)?;
-        if steps.is_empty() {
-            return Ok(check);
-        }
-        let check = match check {
-            CheckResult::Drifted(_) => check,
-            _ => self.drifted(Vec::new(), FileRepair::Members, self.present_entry()?)?,
-        };
-        Ok(match check {
-            CheckResult::Drifted(drift) => CheckResult::Drifted(FileDrift { steps, ..drift }),
-            other => other,
-        })
-    }
-
-    fn member_steps(
-        &self,
-        directory: Option<&std::os::fd::OwnedFd>,
-        source: Option<&Path>,
-        purge: bool,
-    ) -> Result<Vec<TreeStep>, Fault> {
-        let premises = TreePremises {
-            epoch: self.memory.epoch,
-            ids: self.ids,
-            resolved: ParentDir::resolved_path(self.desired),
-            protected: ProtectedPaths::new(&self.host.protected_paths),
-        };
-        let compare = |premises: &TreePremises, others: &MembersOfOthers, touched: &TouchedPaths| {
-            let mut comparison = TreeComparison {
-                root: self.path(),
-                resolved: &premises.resolved,
-                confined: self.desired.confined_to.is_some(),
-                source,
-                ids: self.ids,
-                mode: self.desired.mode.as_ref(),
-                options: &self.desired.options,
-                force: self.desired.force,
-                scope: TreeScope { purge, attributes: self.desired.has_attributes() },
-                others,
-                protected: &premises.protected,
-                warn: self.warn,
-                touched,
-                contents: self.memory.contents,
-                steps: Vec::new(),
-                still_due: DueMembers::default(),
-            };
-            comparison.compare(directory)?;
-            Ok((comparison.steps, comparison.still_due))
-        };
-        // What is known of the tree does not hold for the preview of a purge that waits.
-        if let Some(tree) = self.memory.tree.as_ref().filter(|_| purge == self.desired.purge) {
-            return tree.compare_due(self.desired, self.host, premises, compare);
-        }
-        let graph = &self.desired.graph_paths;
-        let resolved = graph.resolve(self.host, self.memory.plan_start.unwrap_or_else(Instant::now));
-        let others = MembersOfOthers::find(self.path(), graph, resolved);
-        Ok(compare(&premises, &others, &TouchedPaths::everything())?.0)
-    }
-
-    /// Logs what a purge would remove if it did not have to wait. A directory that cannot be read is reported by the check.
-    fn report_waiting_purge(&self, source: Option<&Path>) {
-        const NAMES_SHOWN_MAX: usize = 10;
-        let Some(directory) = self.entry_ref().ok().and_then(|entry| entry.open_directory().ok()) else { return };
-        let mut steps = self.member_steps(Some(&directory), source, true).unwrap_or_default();
-        steps.retain(|step| matches!(step.action, TreeAction::Remove));
-        if !steps.is_empty() {
-            let names: Vec<_> = steps.iter().take(NAMES_SHOWN_MAX).map(|step| &step.path).collect();
-            tracing::warn!(
-                "the purge of {:?} is postponed until other hosts' exports are known; it would currently delete {} \
-                 of the entries: {names:?}. If no other host exports anything, run `mgmt exports --none` on an admin \
-                 host",
-                self.path(),
-                steps.len()
-            );
-        }
     }
 
     /// Fails if something is mounted in a subtree that would be removed.
@@ -530,20 +446,20 @@ impl FileCheck<'_> {
                 self.parent_dir.check_writable().map_err(|error| Fault::path("write into", parent, error))?;
                 Ok(Some(stat))
             }
-            Err(Errno::NOTDIR) => Err(parent_dir::not_a_directory_fault(self.desired, parent)),
+            Err(Errno::NOTDIR) => Err(parent_dir::not_a_directory_fault(&self.desired, parent)),
             Err(Errno::NOENT) => Err(self.missing_parent_fault()),
             Err(error) => Err(Fault::path("create", self.path(), error)),
         }
     }
 
     fn missing_parent_fault(&self) -> Fault {
-        parent_dir::missing_parent_fault(self.desired, self.desired.parent())
+        parent_dir::missing_parent_fault(&self.desired, self.desired.parent())
     }
 
     /// Fails if the entry must not be removed.
     fn check_removable(&self) -> Result<(), Fault> {
         ProtectedPaths::new(&self.host.protected_paths)
-            .check_removable(self.entry_ref()?, &ParentDir::resolved_path(self.desired))
+            .check_removable(self.entry_ref()?, &ParentDir::resolved_path(&self.desired))
     }
 
     /// Fails if another host has chosen the path and it affects files that mgmt needs. Such a path may not even be
@@ -553,7 +469,7 @@ impl FileCheck<'_> {
             return Ok(());
         }
         let protected_paths = ProtectedPaths::new(&self.host.protected_paths);
-        match protected_paths.relation(&ParentDir::resolved_path(self.desired)) {
+        match protected_paths.relation(&ParentDir::resolved_path(&self.desired)) {
             PathRelation::Unrelated => Ok(()),
             PathRelation::ContainsProtected(protected) | PathRelation::InProtected(protected) => {
                 let why = format!(
@@ -578,7 +494,7 @@ impl FileCheck<'_> {
     /// The number of missing parent directories that the repair would create.
     fn count_missing_parents(&self) -> Result<usize, Fault> {
         match self.forecast {
-            PathForecast::Present => parent_dir::count_missing_parents(self.desired),
+            PathForecast::Present => parent_dir::count_missing_parents(&self.desired),
             PathForecast::NewParent => Ok(0),
             PathForecast::NewAncestor(missing) => Ok(missing),
         }

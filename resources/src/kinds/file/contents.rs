@@ -113,13 +113,17 @@ impl DesiredContents {
     pub(super) fn source_bits(&self) -> Option<u32> {
         let bits =
             |path: &PathBuf| resolver::metadata(path).map_or(0o600, |metadata| metadata.permissions().mode() & 0o777);
+        self.source_files().iter().map(bits).reduce(|all, bits| all & bits)
+    }
+
+    /// The files that are copied. The check reports fragments that cannot be listed.
+    pub(super) fn source_files(&self) -> Vec<PathBuf> {
         match self {
-            Self::CopyOf(source) => Some(bits(source)),
+            Self::CopyOf(source) => vec![source.clone()],
             Self::Fragments(fragments) => {
-                let files = fragment_files(fragments).ok()?;
-                files.iter().map(|(path, _)| bits(path)).reduce(|all, bits| all & bits)
+                fragment_files(fragments).into_iter().flatten().map(|(path, _)| path).collect()
             }
-            Self::Unmanaged | Self::Inline(_) | Self::Produced(_) => None,
+            Self::Unmanaged | Self::Inline(_) | Self::Produced(_) => Vec::new(),
         }
     }
 

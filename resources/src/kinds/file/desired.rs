@@ -1,9 +1,9 @@
 //! The desired state of a path, built from the parameters and checked for contradictions. Pure, except that it looks up
 //! which file systems are remote. This module must not know what is at the path now.
 
+pub(super) mod access;
 mod confined;
 mod encoding;
-mod ignore;
 pub(super) mod options;
 
 use std::collections::BTreeMap;
@@ -11,18 +11,20 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_host::system::files::privacy::SiteAccess;
 use mgmt_host::system::paths::{normalize_path, remote_mounts, split_path};
 use rustix::fs::FileType;
 
 use crate::kind::{
-    self, BuildContext, DependencyKey, GraphPaths, OwnedState, ParamProblem, Params, ResourceRelations, StateDetails,
+    self, BuildContext, CopiedTree, DependencyKey, GraphPaths, OwnedState, ParamProblem, Params, ResourceRelations,
+    StateDetails,
 };
 use crate::kinds::common::check_command::CheckCommand;
-use crate::kinds::file::attributes::copied_bits;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;
 use crate::objects::{ByNameReason, DeclaredObjects, Evidence, ManagedObject, PruneRule};
+use crate::privacy::FilePrivacy;
 
 /// The permission bits of a new file without a given mode.
 pub(super) const FILE_MODE: u32 = 0o644;
@@ -53,6 +55,11 @@ pub(super) struct FileSpec {
     pub(super) durable: bool,
     /// Whether old versions must stay out of the undo store.
     pub(super) sensitive: bool,
+    pub(super) privacy: FilePrivacy,
+    /// Only with a source.
+    pub(super) site_access: Option<Arc<SiteAccess>>,
+    /// Whether its resource has `state: absent`, which is never held.
+    pub(super) wants_absence: bool,
     /// Whether the contents are an edit of the present version, whose other parts exist nowhere else.
     pub(super) is_edit: bool,
     /// Must accept each new version.
@@ -151,10 +158,14 @@ pub(super) fn parse_spec(
     if is_always_link && mode.is_some() {
         warnings.push(ParamProblem::new("mode", "ignored: a symbolic link has no mode of its own"));
     }
+    let site_access = entry_type.sources().next().and(context.site_access).cloned();
     let desired = FileSpec {
         slow: remote_mounts::any_remote(std::iter::once(path.as_path()).chain(entry_type.sources())),
         is_edit: false,
         sensitive: context.sensitive,
+        privacy: context.privacy.clone(),
+        site_access,
+        wants_absence: is_absent || context.wants_absence,
         check: parse_check(params, &entry_type)?,
         follows_directory_link: is_directory && context.confined_to.is_none(),
         create: !is_absent && (file_params.state.is_some() || (context.original_format && !options.any_type)),
@@ -229,6 +240,7 @@ fn useless_options(desired: &FileSpec, purge: bool) -> Vec<ParamProblem> {
         ("keep_directories", options.keep_directories && !purge, "it needs purge or `state: absent`"),
         ("ignore", !options.ignore.is_empty() && !recurses, no_members),
         ("parents", options.parents && !desired.create, "nothing is created without `state: exists`"),
+        ("all_entries", options.all_entries && !recurses, no_members),
         ("depth", options.depth.is_some() && !recurses, no_members),
         ("source_modes", !options.source_modes && entry_type.sources().next().is_none(), "nothing is copied"),
     ];
@@ -399,6 +411,27 @@ impl FileSpec {
         }
     }
 
+    /// Whether it copies a tree into its directory.
+    pub(super) fn copies_tree(&self) -> bool {
+        self.is_tree() && matches!(self.entry_type, DesiredType::Directory(Some(_)))
+    }
+
+    /// Whether owner, group and mode also apply to what it did not copy or create.
+    pub(super) fn owns_all_entries(&self) -> bool {
+        !self.copies_tree() || self.purge || self.options.all_entries
+    }
+
+    /// Whether other resources own its directory too.
+    pub(super) fn shares_directory(&self) -> bool {
+        let graph = &self.graph_paths;
+        self.has_own_resource() || graph.filled.get(&self.path).is_some_and(|trees| trees.len() > 1)
+    }
+
+    /// Whether the directory into which it copies a tree has a resource of its own.
+    pub(super) fn has_own_resource(&self) -> bool {
+        self.copies_tree() && self.graph_paths.directories.contains(&self.path)
+    }
+
     /// Whether owner, group or mode are desired.
     pub(super) fn has_attributes(&self) -> bool {
         self.mode_for(true).is_some() || self.owner.is_some() || self.group.is_some()
@@ -412,33 +445,6 @@ impl FileSpec {
     /// The last part of the path.
     pub(super) fn name(&self) -> OsString {
         self.path.file_name().map(OsString::from).unwrap_or_default()
-    }
-
-    /// The permission bits of a newly created entry.
-    pub(super) fn new_mode(&self) -> u32 {
-        let is_directory = matches!(self.entry_type, DesiredType::Directory(_));
-        let mode = self.mode_for(is_directory);
-        if let Some(FileMode::Exact(bits)) = mode {
-            return *bits;
-        }
-        let default = match &self.entry_type {
-            DesiredType::Directory(_) => DIRECTORY_MODE,
-            _ if !self.options.source_modes => FILE_MODE,
-            DesiredType::File(contents @ DesiredContents::CopyOf(_)) => {
-                contents.source_bits().map_or(FILE_MODE, copied_bits)
-            }
-            DesiredType::File(contents) => contents.source_bits().map_or(FILE_MODE, |bits| bits & FILE_MODE),
-            _ => FILE_MODE,
-        };
-        mode.map_or(default, |mode| mode.bits(default, is_directory))
-    }
-
-    /// Whether the contents come from a file that others may not read.
-    pub(super) fn has_private_source(&self) -> bool {
-        match &self.entry_type {
-            DesiredType::File(contents) => contents.source_bits().is_some_and(|bits| bits & 0o004 == 0),
-            _ => false,
-        }
     }
 }
 
@@ -454,6 +460,8 @@ impl StateDetails for FileSpec {
         };
         let is_number = |name: &&String| name.bytes().all(|byte| byte.is_ascii_digit());
         let account = |name: &Option<String>, as_number| name.clone().filter(|name| is_number(&name) == as_number);
+        let in_tree =
+            |mode: &Option<FileMode>| if self.is_tree() { mode.as_ref().map(|it| format!("{it:?}")) } else { None };
         let mode = match self.mode_for(matches!(self.entry_type, DesiredType::Directory(_))) {
             Some(FileMode::Exact(bits)) => Some(format!("{bits:04o}")),
             _ => None,
@@ -461,6 +469,8 @@ impl StateDetails for FileSpec {
         let parts = [
             ("contents", contents),
             ("mode", mode),
+            ("mode of members", in_tree(&self.mode)),
+            (kind::DIRECTORY_MODE_DECISION, in_tree(&self.options.directory_mode)),
             ("owner", account(&self.owner, false)),
             ("uid", account(&self.owner, true)),
             ("group", account(&self.group, false)),
@@ -477,6 +487,9 @@ impl FileSpec {
     pub(super) fn relations(self: &Arc<Self>) -> ResourceRelations {
         let mut wants = vec![DependencyKey::NearestParent(self.path.clone())];
         wants.extend(self.entry_type.sources().map(|source| DependencyKey::Path(source.to_path_buf())));
+        if self.has_own_resource() {
+            wants.push(DependencyKey::DirectoryOf(self.path.clone()));
+        }
         wants.extend(self.owner.iter().cloned().map(DependencyKey::User));
         wants.extend(self.group.iter().cloned().map(DependencyKey::Group));
         wants.extend(self.options.security.iter().flat_map(|security| security.accounts()));
@@ -494,10 +507,8 @@ impl FileSpec {
             objects: objects(self),
             owns: Some(self.path.clone()),
             purges: self.purge.then(|| self.path.clone()),
-            copies_from: match &self.entry_type {
-                DesiredType::Directory(source) if self.is_tree() => source.clone(),
-                _ => None,
-            },
+            copied_tree: self.copied_tree().map(Arc::new),
+            declared_mode: self.declared_mode(),
             keeps_edited_copies: self.options.keeps_type(),
             // A command that names the directory may mount something on it, and needs it first.
             writes_into: Vec::from_iter(
@@ -506,7 +517,7 @@ impl FileSpec {
             manages_members: self.is_tree(),
             teardown: (entry_type == kind::NOTHING && self.recurse && self.force)
                 .then(|| Box::new(kind::Teardown { removes_members: true, ..Default::default() })),
-            decides_member_attributes: self.is_tree() && self.has_attributes(),
+            decides_member_attributes: self.is_tree() && self.has_attributes() && self.owns_all_entries(),
             // A link that is not replaced may lead elsewhere.
             links_to: link_target.filter(|_| self.options.replace).cloned(),
             owned_state: Some(OwnedState { entry_type, details: Arc::<Self>::clone(self) }),
@@ -515,6 +526,17 @@ impl FileSpec {
             wants,
             ..ResourceRelations::default()
         }
+    }
+
+    pub(super) fn copied_tree(&self) -> Option<CopiedTree> {
+        let source = self.entry_type.sources().next()?;
+        self.copies_tree().then(|| CopiedTree {
+            source: source.to_owned(),
+            ignore: self.options.ignore.clone(),
+            depth: self.options.depth,
+            purges: self.purge,
+            has_attributes: self.has_attributes(),
+        })
     }
 }
 

@@ -7,7 +7,6 @@ mod member_diffs;
 use std::fmt;
 use std::fs::File;
 use std::io::Read as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,10 +16,14 @@ use rustix::thread::CapabilitySet;
 use mgmt_engine::resource::{
     ContentChange, Drift, DriftParts, PackageOverlap, PlannedEffect, Removals, RepairTarget, WrittenFile,
 };
+use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::files::is_world_readable;
+use mgmt_host::system::files::privacy::OTHERS_READ;
 use mgmt_host::system::files::security::SecurityAttribute;
 
+use crate::kinds::file::FileResource;
 use crate::kinds::file::attributes::{OwnerIds, executable_as, file_type, kept_bits, permission_bits};
 use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
@@ -89,7 +92,10 @@ const MEMBERS_SHOWN_MAX: usize = 3;
 #[derive(Debug)]
 pub(crate) struct FileDrift {
     pub(super) desired: Arc<FileSpec>,
+    pub(super) host: HostRef,
     pub(super) ids: OwnerIds,
+    /// For a missing entry: the permission bits of the last one at the path.
+    pub(super) last_bits: Option<u32>,
     pub(super) security: Option<Arc<WantedSecurity>>,
     /// How many directories above the path the repair creates.
     pub(super) missing_parents: usize,
@@ -99,10 +105,14 @@ pub(crate) struct FileDrift {
     pub(super) present: Option<Stat>,
     /// What has to be done below a directory.
     pub(super) steps: Vec<TreeStep>,
+    /// The members that all users can read, although their sources are private.
+    pub(super) exposed_members: Vec<PathBuf>,
     pub(super) compared: Option<Arc<ComparedContents>>,
-    /// In a plan: an addition to the text, if the repair cannot be undone or lays something open.
+    /// In a plan: an addition to the text, if the repair cannot be undone.
     pub(super) remark: String,
     pub(super) removals: Option<Box<Removals>>,
+    /// Whether the source of a purge had files, and now has none.
+    pub(super) has_empty_source: bool,
     pub(super) undo_refusal: Option<&'static str>,
     /// Whether the file's source is the one with which it was last OK.
     pub(super) has_same_source: bool,
@@ -188,12 +198,18 @@ impl fmt::Display for FileDrift {
 
 impl FileDrift {
     /// The path is as desired, but an earlier repair may not survive a power loss.
-    pub(super) fn sync_pending(desired: &Arc<FileSpec>) -> Self {
-        Self::new(desired, OwnerIds::default(), vec![FileDifference::Unsynced], FileRepair::Sync, None)
+    pub(super) fn sync_pending(file: &FileResource) -> Self {
+        Self::new(
+            (&file.desired, &file.host),
+            OwnerIds::default(),
+            vec![FileDifference::Unsynced],
+            FileRepair::Sync,
+            None,
+        )
     }
 
     pub(super) fn new(
-        desired: &Arc<FileSpec>,
+        (desired, host): (&Arc<FileSpec>, &HostRef),
         ids: OwnerIds,
         differences: Vec<FileDifference>,
         repair: FileRepair,
@@ -201,16 +217,20 @@ impl FileDrift {
     ) -> Self {
         Self {
             desired: Arc::clone(desired),
+            host: host.clone(),
             ids,
+            last_bits: None,
             security: None,
             missing_parents: 0,
             differences,
             repair,
             present,
             steps: Vec::new(),
+            exposed_members: Vec::new(),
             compared: None,
             remark: String::new(),
             removals: None,
+            has_empty_source: false,
             undo_refusal: None,
             has_same_source: false,
         }
@@ -239,30 +259,8 @@ impl FileDrift {
                 FileRepair::Write { .. } => rewritten_bits(&self.desired, self.ids, stat),
                 _ => wanted_bits(&self.desired, self.ids, stat),
             },
-            _ => self.desired.new_mode(),
+            _ => self.desired.new_mode(self.last_bits),
         }
-    }
-
-    /// The warning for a repair after which all users can read what they cannot read in the source.
-    pub(super) fn open_copy_warning(&self) -> Option<String> {
-        let desired = &*self.desired;
-        let is_public = |bits: u32| bits & 0o004 != 0;
-        let path = match (&desired.entry_type, self.repair) {
-            _ if desired.mode.is_some() || !desired.options.source_modes => return None,
-            (DesiredType::Directory(Some(source)), _) => {
-                let is_private =
-                    |step: &TreeStep| source.join(&step.path).metadata().is_ok_and(|file| !is_public(file.mode()));
-                let is_opened = |step: &&TreeStep| {
-                    matches!(step.action, TreeAction::Copy { mode, .. } if is_public(mode)) && is_private(step)
-                };
-                desired.path.join(&self.steps.iter().find(is_opened)?.path)
-            }
-            (_, FileRepair::Write { .. }) if is_public(self.final_bits()) && desired.has_private_source() => {
-                desired.path.clone()
-            }
-            _ => return None,
-        };
-        Some(format!("{} is world-readable, although its source is not; set mode, such as '0600'", path.display()))
     }
 
     /// The paths that the repair changes.
@@ -321,14 +319,17 @@ impl FileDrift {
     }
 
     /// Describes a new entry with these permission bits. Its default group depends on its directory, and is left out.
-    pub(super) fn describe_new(&self, bits: u32) -> String {
-        let process_user = match rustix::process::geteuid().as_raw() {
-            0 => "root".to_owned(),
-            uid => uid.to_string(),
+    pub(super) fn describe_new(&self, bits: u32, ids: OwnerIds) -> String {
+        let accounts = &self.host.accounts;
+        let owner = match (&self.desired.owner, ids.user, rustix::process::geteuid().as_raw()) {
+            (Some(owner), ..) => owner.clone(),
+            (None, Some(uid), _) => accounts.user_name(uid).unwrap_or_else(|| uid.to_string()),
+            (None, None, 0) => "root".to_owned(),
+            (None, None, uid) => uid.to_string(),
         };
-        let owner = self.desired.owner.clone().unwrap_or(process_user);
-        let group = self.desired.group.as_ref().map(|group| format!(", group {group}")).unwrap_or_default();
-        format!("mode {bits:04o}, owner {owner}{group}")
+        let last_group = || ids.group.map(|gid| accounts.group_name(gid).unwrap_or_else(|| gid.to_string()));
+        let group = self.desired.group.clone().or_else(last_group).map(|group| format!(", group {group}"));
+        format!("mode {bits:04o}, owner {owner}{}", group.unwrap_or_default())
     }
 
     /// For a resource that consists of several files.
@@ -407,8 +408,7 @@ impl Drift for FileDrift {
     }
 
     fn content_change(&self) -> Option<ContentChange> {
-        let was_hidden = self.desired.has_private_source()
-            || self.replaced_file().is_some_and(|stat| permission_bits(stat) & 0o004 == 0);
+        let was_hidden = self.desired.has_private_source() || !is_world_readable(&self.desired.path);
         match (&self.desired.entry_type, self.repair) {
             (DesiredType::File(contents), FileRepair::Write { .. }) => {
                 let stream = contents.stream().ok()?;
@@ -417,7 +417,11 @@ impl Drift for FileDrift {
                     Some(_) => Some(self.present_contents()?),
                     None => None,
                 };
-                Some(ContentChange { before, after: Some(after), hidden: was_hidden || self.final_bits() & 0o004 == 0 })
+                Some(ContentChange {
+                    before,
+                    after: Some(after),
+                    hidden: was_hidden || self.final_bits() & OTHERS_READ == 0,
+                })
             }
             (DesiredType::Absent { .. }, FileRepair::Remove) if self.replaced_file().is_some() => {
                 Some(ContentChange { before: Some(self.present_contents()?), after: None, hidden: was_hidden })
@@ -432,7 +436,7 @@ impl Drift for FileDrift {
             FileRepair::Directory { .. } => true,
             _ => false,
         };
-        creates.then(|| self.describe_new(self.final_bits()))
+        creates.then(|| self.describe_new(self.final_bits(), self.ids))
     }
 
     fn written_files(&self) -> Vec<WrittenFile> {

@@ -21,7 +21,6 @@ use std::sync::{Arc, OnceLock};
 
 use mgmt_engine::resource::BoxedFuture;
 use mgmt_host::system::blocking::run_blocking;
-use mgmt_host::system::files::is_world_readable;
 use mgmt_host::system::lines::change::TextChange;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::paths::remote_mounts;
@@ -35,11 +34,14 @@ use mgmt_engine::resource::{
 use crate::kind::BuildContext;
 use crate::kind::{EditedFile, FilePart, FormerBlock};
 use crate::kinds::common::check_command::CheckCommand;
+use crate::kinds::file::attributes::OwnerIds;
 use crate::kinds::file::check::PathForecast;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::options::FileOptions;
-use crate::kinds::file::desired::{DesiredType, FileSpec};
+use crate::kinds::file::desired::{DesiredType, FILE_MODE, FileSpec};
 use crate::kinds::file::drift::FileDrift;
+use crate::kinds::file::exposure::with_warning;
+use crate::kinds::file::last_access::record_access;
 use crate::kinds::file::{FileResource, protected};
 
 use crowded::FileShare;
@@ -110,7 +112,8 @@ pub(crate) struct EditedVersion {
     pub(crate) change: &'static str,
 }
 
-/// A file with a managed part. Its mode, owner, ACL and attributes are kept. A new file gets mode 0644.
+/// A file with a managed part. Its mode, owner, ACL and attributes are kept. A new file gets mode 0644, or 0600
+/// with a secret.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PartlyManagedFile<E> {
     file: FileResource,
@@ -169,12 +172,6 @@ impl resource::Drift for PartDrift {
         Some(&self.file_drift)
     }
 
-    fn content_change(&self) -> Option<resource::ContentChange> {
-        let change = self.file_drift.content_change()?;
-        let hidden = change.hidden || !is_world_readable(&self.file_drift.desired.path);
-        Some(resource::ContentChange { hidden, ..change })
-    }
-
     fn package_overlap(&self) -> PackageOverlap {
         self.overlap
     }
@@ -211,6 +208,9 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             durable: true,
             is_edit: true,
             sensitive: context.sensitive,
+            privacy: context.privacy.clone(),
+            site_access: None,
+            wants_absence: context.wants_absence,
             check: None,
             graph_paths: Arc::default(),
         };
@@ -283,11 +283,14 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         let Some(version) = self.edit.new_version(before.as_deref().map(Vec::as_slice))? else {
             let unsynced =
                 context.purpose == Purpose::Converge && self.file.flags.0.sync_pending.load(Ordering::Relaxed);
+            if before.is_some() && self.file.keeps_records(context) && !self.file.desired.slow {
+                self.record_access();
+            }
             if let Some(text) = before.filter(|_| !unsynced) {
                 self.watch.sleep(context, text);
             }
             let sync_drift = || PartDrift {
-                file_drift: FileDrift::sync_pending(&self.file.desired),
+                file_drift: FileDrift::sync_pending(&self.file),
                 difference: None,
                 overlap: PackageOverlap::None,
             };
@@ -302,6 +305,31 @@ impl<E: FileEdit> PartlyManagedFile<E> {
                 true => PackageOverlap::ChangesRequired,
             },
         }))
+    }
+
+    fn record_access(&self) {
+        let path = &self.file.desired.path;
+        if let Ok(stat) = rustix::fs::lstat(path) {
+            let records = &self.file.host.safety.file_records;
+            record_access(records, (path, &stat), OwnerIds::default(), false, |bits| bits == FILE_MODE);
+        }
+    }
+
+    /// Turns the result for a part that is right into a warning, if all users can read its secret.
+    pub(crate) fn warn_of_exposure<D>(
+        &self,
+        result: CheckResult<D>,
+        context: &CheckContext,
+    ) -> Result<CheckResult<D>, Fault> {
+        let CheckResult::Converged = result else { return Ok(result) };
+        let Some(warning) = self.file.exposure_warning(self.file.keeps_records(context))? else { return Ok(result) };
+        self.keep_awake(context);
+        Ok(CheckResult::Deferred(warning))
+    }
+
+    /// The same for the result of a repair.
+    pub(crate) fn warn_after_repair(&self, applied: Applied) -> Result<Applied, Fault> {
+        Ok(with_warning(applied, self.file.exposure_warning(true)?))
     }
 
     pub(crate) async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -67,7 +67,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
     field(
         "mode",
         ParamType::Text,
-        "new paths: the mode of `source`, or 0644 (0755 for directories); otherwise unchanged",
+        "unchanged; see Permissions for new paths",
         "Permissions: octal (`0644`), or symbolic (`u+rwx,go-w`) to modify the current mode.",
     ),
     field(
@@ -149,8 +149,13 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         "skip_managed",
         ParamType::Bool,
         "false",
-        "With `recurse`: skip subdirectories that have their own resource. Nothing in them is copied, purged or \
-         changed.",
+        "With `recurse`: copy nothing into subdirectories that have their own resource, and change nothing in them.",
+    ),
+    field(
+        "all_entries",
+        ParamType::Bool,
+        "true with `purge`, or without `source`",
+        "With `recurse`: apply `owner`, `group` and `mode` to the whole destination, and not only to the copies.",
     ),
     field(
         "source_modes",

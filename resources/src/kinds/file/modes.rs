@@ -1,5 +1,7 @@
 //! Permission bits as users write them: octal (`0644`) or symbolic (`u+rwx,go-w`). Pure: text and bits in, bits out.
 
+use mgmt_host::system::files::privacy::OTHERS_READ;
+
 /// All permission bits.
 const PERMISSION_MASK: u32 = 0o7777;
 const SET_UID: u32 = 0o4000;
@@ -92,6 +94,11 @@ impl FileMode {
         };
         let wanted = if is_directory { wanted } else { wanted & !(0o022 & !present) };
         [0o070, 0o007].iter().filter(|class| present & **class == 0).fold(wanted, |bits, class| bits & !class)
+    }
+
+    /// Whether it says if all users may read a file. `u+x` does not.
+    pub(super) fn decides_readers(&self) -> bool {
+        (self.bits(0o600, false) ^ self.bits(0o644, false)) & OTHERS_READ == 0
     }
 
     /// The desired bits of an entry that now has the bits `present`.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
+use std::fs::Metadata;
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use std::sync::Arc;
 
 use mgmt_host::system::paths::RealPaths;
 
-use crate::kind::GraphPaths;
+use crate::kind::CopiedTree;
+use crate::kinds::file::desired::FileSpec;
 use crate::relations::resolved_paths::{ResolvedPaths, is_unit_directory};
 
 /// Members of a directory, relative to it.
@@ -22,10 +24,11 @@ pub(super) struct MembersOfOthers {
     real_root: PathBuf,
     /// Members whose type, contents and attributes another resource decides.
     owned: BTreeSet<PathBuf>,
-    /// Directories among them whose members another resource copies from a source.
-    filled: BTreeSet<PathBuf>,
-    /// Directories whose members arrive here because a resource copies a tree further up.
-    outer_sources: Vec<PathBuf>,
+    /// The source of the resource itself.
+    own_source: Option<PathBuf>,
+    /// Whether other resources copy trees into the directory, or into one above or below it.
+    has_other_trees: bool,
+    paused: BTreeSet<PathBuf>,
     /// Directories in which another resource, or the user who lives there, decides the owner and mode of all members.
     attributed: BTreeSet<PathBuf>,
     /// All members that a purge keeps.
@@ -39,32 +42,50 @@ pub(super) struct MembersOfOthers {
     real: RealPaths,
 }
 
+/// An entry that another resource copies to a member.
+pub(super) struct OtherCopy<'a> {
+    pub(super) tree: &'a CopiedTree,
+    pub(super) source: PathBuf,
+    pub(super) entry: Metadata,
+    /// The depth of that resource's directory, compared with the depth of this one.
+    pub(super) depth: std::cmp::Ordering,
+}
+
 /// The paths below `root`, relative to it. `after_root` has all paths that sort after it.
 fn members<'p>(root: &Path, after_root: impl Iterator<Item = &'p PathBuf>) -> BTreeSet<PathBuf> {
     after_root.map_while(|path| path.strip_prefix(root).ok()).map(Path::to_path_buf).collect()
 }
 
 impl MembersOfOthers {
-    /// Finds the members of `root`, a normalised path, among the paths of the graph.
-    pub(super) fn find(root: &Path, graph: &GraphPaths, resolved: Arc<ResolvedPaths>) -> Self {
+    /// Finds the members of the directory among the paths of the graph.
+    pub(super) fn find(desired: &FileSpec, resolved: Arc<ResolvedPaths>) -> Self {
         let mut real = resolved.real.without_answers();
-        let real_root = real.of_target(root);
+        let real_root = real.of_target(&desired.path);
         let after_root = (Bound::Excluded(&*real_root), Bound::Unbounded);
         let below = |paths: &BTreeSet<PathBuf>| members(&real_root, paths.range::<Path, _>(after_root));
         let (paused, homes) = (below(&resolved.paused), below(&resolved.homes));
         let owned = &below(&resolved.owned) | &paused;
-        let filled = &members(&real_root, resolved.filled.range::<Path, _>(after_root).map(|it| it.0)) | &paused;
         let attributed = &(&below(&resolved.attributed) | &paused) | &homes;
-        let kept_trees = &(&below(&resolved.used) | &homes) | &filled;
+        let filled = members(&real_root, resolved.filled.range::<Path, _>(after_root).map(|it| it.0));
+        let kept_trees = &(&below(&resolved.used) | &homes) | &(&owned | &filled);
         let links = &below(resolved.real.followed()) | &below(real.followed());
-        let kept = &(&owned | &kept_trees) | &links;
-        let mut outer_sources = Vec::new();
-        // A directory with a source of its own gets nothing from the one above it.
-        for above in real_root.ancestors().filter(|_| !graph.filled.contains_key(root)) {
-            let rest = real_root.strip_prefix(above).expect("it is an ancestor");
-            outer_sources.extend(resolved.filled.get(above).into_iter().flatten().map(|source| source.join(rest)));
+        let kept = &kept_trees | &links;
+        let own_source = desired.copied_tree().map(|tree| tree.source);
+        let mut trees_above = real_root.ancestors().filter_map(|above| resolved.filled.get(above)).flatten();
+        let has_other_trees = !filled.is_empty() || trees_above.any(|tree| Some(&tree.source) != own_source.as_ref());
+        Self {
+            real_root,
+            owned,
+            own_source,
+            has_other_trees,
+            paused,
+            attributed,
+            kept,
+            kept_trees,
+            homes,
+            resolved,
+            real,
         }
-        Self { real_root, owned, filled, outer_sources, attributed, kept, kept_trees, homes, resolved, real }
     }
 
     /// Whether [`Self::find`] would find the same with these paths.
@@ -77,9 +98,40 @@ impl MembersOfOthers {
         self.owned.contains(member)
     }
 
-    /// Whether another resource copies the members of this directory from a source.
-    pub(super) fn fill(&self, member: &Path) -> bool {
-        self.filled.contains(member)
+    fn trees_at(&self, member: &Path) -> impl Iterator<Item = &CopiedTree> {
+        let trees = if self.has_other_trees { self.resolved.filled.get(&self.real_root.join(member)) } else { None };
+        trees.into_iter().flatten().map(|tree| &**tree)
+    }
+
+    /// Whether nothing may be copied into this directory: it is paused, or a purge keeps it equal to another source.
+    pub(super) fn exclude_copies_in(&self, member: &Path) -> bool {
+        self.paused.contains(member) || self.trees_at(member).any(|tree| tree.purges)
+    }
+
+    /// Whether another resource copies a tree with an owner or a mode into this directory.
+    pub(super) fn copy_with_attributes_into(&self, member: &Path) -> bool {
+        self.trees_at(member).any(|tree| tree.has_attributes)
+    }
+
+    /// What other resources copy to a member. A tree with `purge` excludes those of the directories above it.
+    pub(super) fn copies_of(&self, member: &Path) -> Vec<OtherCopy<'_>> {
+        let mut copies = Vec::new();
+        if !self.has_other_trees {
+            return copies;
+        }
+        let path = self.real_root.join(member);
+        for (top, trees) in path.ancestors().skip(1).filter_map(|above| self.resolved.filled.get_key_value(above)) {
+            let depth = top.as_os_str().len().cmp(&self.real_root.as_os_str().len());
+            let rest = path.strip_prefix(top).expect("it is an ancestor");
+            for tree in trees.iter().filter(|tree| depth.is_ne() || Some(&tree.source) != self.own_source.as_ref()) {
+                let Some(source) = tree.source_of(rest) else { continue };
+                copies.extend(source.symlink_metadata().map(|entry| OtherCopy { tree, source, entry, depth }));
+            }
+            if trees.iter().any(|tree| tree.purges) {
+                break;
+            }
+        }
+        copies
     }
 
     /// Whether another resource, or a user, decides the owner and mode of everything in this directory.
@@ -95,12 +147,7 @@ impl MembersOfOthers {
     /// Whether a purge keeps a member, or anything below it.
     pub(super) fn need(&self, member: &Path) -> bool {
         self.kept.range(member.to_path_buf()..).next().is_some_and(|kept| kept.starts_with(member))
-            || self.copy_from_above(member)
-    }
-
-    /// Whether a member is in the source of a resource further up.
-    pub(super) fn copy_from_above(&self, member: &Path) -> bool {
-        self.outer_sources.iter().any(|source| source.join(member).symlink_metadata().is_ok())
+            || !self.copies_of(member).is_empty()
     }
 
     /// Whether a purge keeps everything below a member.

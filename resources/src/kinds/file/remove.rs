@@ -160,7 +160,9 @@ pub(super) fn unlink(entry: EntryRef<'_>, flags: AtFlags, change: &Change<'_>) -
     if flags.is_empty() && file_type(&entry.stat()?) == FileType::Directory {
         return Err(Errno::ISDIR);
     }
-    change.replacing(entry.dir, entry.name, entry.path, || unlinkat(entry.dir, entry.name, flags))
+    change.replacing(entry.dir, entry.name, entry.path, || unlinkat(entry.dir, entry.name, flags))?;
+    change.note_removed(entry.path);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! Carries out the repair that a check has found, and makes it durable.
 //!
-//! The order protects against power loss. If the present version is good, the new one is synced before it is renamed
-//! over the old one. If there is no good version (drift, or no file at all), the rename comes first, so that readers
-//! see the repaired file at once. The sync follows before the repair returns. This module must not know how the
-//! differences were found.
+//! The order protects against power loss: a new version is synced before it gets its name. Only a version that replaces
+//! drift is renamed first, so that readers see the repaired file at once. Its sync follows before the repair returns.
+//! This module must not know how the differences were found.
 
 mod steps;
 
@@ -26,6 +25,7 @@ use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_
 use crate::kinds::file::desired::{DIRECTORY_MODE, DesiredType, FileSpec};
 use crate::kinds::file::drift::{FileDifference, FileDrift, FileRepair, wanted_bits};
 use crate::kinds::file::entry_ref::EntryRef;
+use crate::kinds::file::losses::may_be_held;
 use crate::kinds::file::parent_dir::{self, ParentDir, attributes_path};
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::tree::TreeAction;
@@ -41,21 +41,24 @@ pub(super) fn may_block(drift: &FileDrift) -> bool {
         FileRepair::Remove => (0, drift.replaced_file().is_none()),
         FileRepair::Attributes | FileRepair::Members | FileRepair::Sync => (0, false),
     };
-    length > INLINE_BYTES_MAX || subtree || drift.desired.slow || !drift.steps.is_empty()
+    // On another file system than the undo store, the old version is copied.
+    let old_length = drift.replaced_file().map_or(0, |file| file.st_size.unsigned_abs());
+    length.max(old_length) > INLINE_BYTES_MAX || subtree || drift.desired.slow || !drift.steps.is_empty()
 }
 
-/// Carries out a repair. All blocking work happens before the first await, except when a good version has to be kept
-/// until the new one is synced.
+/// Carries out a repair. All blocking work happens before the first await, except what has to wait for a sync.
 pub(super) async fn apply_repair(
     host: &HostServices,
     drift: &FileDrift,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
-    let keep = Keep::by_sensitivity(drift.desired.sensitive);
-    let mut change = host.safety.change(&changed_paths(drift), context.cause, keep).map_err(Fault::untouched)?;
+    let paths = changed_paths(drift);
+    let held_as = context.id.as_ref().filter(|_| paths.iter().any(|(path, _)| may_be_held(&drift.desired, path)));
+    let keep = Keep { held_as, ..Keep::by_sensitivity(drift.desired.sensitive) };
+    let mut change = host.safety.change(&paths, context.cause, keep).map_err(Fault::untouched)?;
     let mut may_make_room = true;
     loop {
-        let result = try_repair(host, drift, &change, context).await;
+        let result = try_repair(host, drift, &change, context).await.map_err(|fault| change.explain(fault));
         if result.is_ok() {
             let has_known_size = matches!(drift.repair, FileRepair::Write { .. }) && !is_produced(drift);
             change.done(has_known_size.then(|| (&*drift.desired.path, written_bytes(drift))));
@@ -181,32 +184,43 @@ async fn write_file(
     let desired = &*drift.desired;
     let entry = parent_dir.entry_or_fault(desired)?;
     let replaces = drift.replaced_file();
+    // An edit without a secret has parts that exist nowhere else.
+    let is_own_version = !desired.is_edit || desired.sensitive;
+    // The file stays open while it waits for a sync.
+    let permit = if replaces.is_none() && desired.durable { Some(host.fsync.open_file_permit().await) } else { None };
     if is_simple_creation(drift)
-        && let Some((file, length)) =
-            with_version(drift, |version| unnamed::create_file(entry, version, &context.stop))?
+        && let Some((file, length)) = with_version(drift, |version| unnamed::write_file(entry, version, &context.stop))?
     {
-        warn_of_open_copy(drift);
-        sync(host, desired, parent_dir, Some(file)).await?;
-        return Ok(Applied::changed(format!("created, {length} bytes")));
+        if length > 0 {
+            sync_contents(host, desired, &file).await?;
+        }
+        if unnamed::link_file(&file, entry) {
+            drop(permit);
+            if desired.sensitive {
+                file.metadata().into_iter().for_each(|file| change.note_written(&desired.path, (&file).into()));
+            }
+            sync(host, desired, parent_dir, Some(file)).await?;
+            return Ok(Applied::changed(format!("created, {length} bytes")));
+        }
     }
     let mut temporary = with_version(drift, |version| TempFile::create_with_contents(entry, version, &context.stop))?;
     if let Some(check) = &desired.check {
         check.run(Some((&desired.parent().join(&temporary.name), &desired.path)), &context.stop).await?;
     }
-    warn_of_open_copy(drift);
     if let Some(file) = temporary.file.as_ref().filter(|_| drift.writes_in_place()) {
         change.sync(&host.fsync).await;
-        return write_in_place(host, drift, entry, file).await;
-    }
-    let has_good_version =
-        replaces.is_some_and(|stat| stat.st_size > 0) && (desired.is_edit || context.cause != Cause::Drift);
-    if has_good_version && desired.durable {
-        let file_copy = temporary.file.as_ref().map(File::try_clone).transpose();
-        let file_copy = file_copy.map_err(|error| Fault::path("sync", &desired.path, error))?;
-        if let Some(file) = file_copy {
-            host.fsync.sync_file(file).await.map_err(|error| Fault::path("sync", &desired.path, error))?;
+        let applied = write_in_place(host, drift, entry, file).await?;
+        if is_own_version && applied != Applied::Unchanged {
+            entry.stat().into_iter().for_each(|file| change.note_written(&desired.path, (&file).into()));
         }
+        return Ok(applied);
     }
+    let syncs_first = replaces.is_none() || desired.is_edit || context.cause != Cause::Drift;
+    if syncs_first && let Some(file) = &temporary.file {
+        sync_contents(host, desired, file).await?;
+    }
+    drop(permit);
+    let version = temporary.version();
     let basis = replaces.filter(|_| desired.is_edit).map(|checked| EditBasis::open(entry, *checked));
     if desired.is_edit && !is_same_version(entry.stat().ok().as_ref(), drift.present.as_ref()) {
         return Ok(Applied::Unchanged);
@@ -228,16 +242,29 @@ async fn write_file(
     if !is_in_place {
         return Ok(Applied::Unchanged);
     }
-    let (length, file) = (temporary.length, temporary.into_file());
+    if is_own_version && let Some(version) = version {
+        change.note_written(&desired.path, version);
+    }
+    let length = temporary.length;
+    let file = temporary.into_file();
     // On another file system, the old version has to be durable before its replacement is.
     sync_old_versions(host, drift, change).await;
-    sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
+    sync(host, desired, parent_dir, if syncs_first { None } else { file }).await?;
     let is_about_contents = |it: &FileDifference| matches!(it, FileDifference::Contents);
     if drift.security.is_some() && replaces.is_some() && !drift.differences.iter().any(is_about_contents) {
         return Ok(Applied::changed(attributes_change_text(drift)));
     }
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
+}
+
+/// Makes a new version durable before it gets its name.
+async fn sync_contents(host: &HostServices, desired: &FileSpec, file: &File) -> Result<(), Fault> {
+    if !desired.durable {
+        return Ok(());
+    }
+    let synced = async { host.fsync.sync_file(file.try_clone()?).await };
+    synced.await.map_err(|error| Fault::path("sync", &desired.path, error))
 }
 
 /// Copies a complete new version into the present file.
@@ -285,12 +312,6 @@ fn with_version<T>(drift: &FileDrift, write: impl FnOnce(&NewFileVersion<'_>) ->
         security: drift.security.as_deref(),
         replaces,
     })
-}
-
-fn warn_of_open_copy(drift: &FileDrift) {
-    if let Some(warning) = drift.open_copy_warning() {
-        tracing::warn!("{warning}");
-    }
 }
 
 /// Whether nothing has written or replaced the entry in between.
@@ -350,7 +371,7 @@ async fn repair_directory(
     if remove_first {
         remove_present(host, desired, &parent_dir, change, &context.stop)?;
     }
-    create_directory(parent_dir.entry_or_fault(desired)?, drift)?;
+    create_directory(parent_dir.entry_or_fault(desired)?, drift, change)?;
     let members = repair_members(host, drift, &parent_dir, change, context)?;
     match drift.missing_parents > 0 || members > 0 {
         true => sync_members(host, desired, parent_dir).await?,
@@ -474,11 +495,13 @@ fn create_parent(entry: EntryRef<'_>) -> Result<(), Fault> {
 }
 
 /// Creates a directory regardless of the umask, or takes over one that another program has just created.
-fn create_directory(entry: EntryRef<'_>, drift: &FileDrift) -> Result<(), Fault> {
+fn create_directory(entry: EntryRef<'_>, drift: &FileDrift, change: &Change<'_>) -> Result<(), Fault> {
     let (ids, security, mode) = (drift.ids, drift.security.as_deref(), drift.final_bits());
     // Until the directory has its owner and ACL, no other user may enter it.
     let initial_mode = if ids.is_empty() && security.is_none() { mode } else { 0o700 };
     match entry.create_directory(Mode::from_raw_mode(initial_mode))? {
+        Ok(()) if drift.desired.copies_tree() => change.note_created(entry.path),
+        Err(Errno::EXIST) if !drift.desired.owns_all_entries() => return Ok(()),
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(Fault::path("create", entry.path, error)),
     }
@@ -495,16 +518,7 @@ fn repair_members(
     if drift.steps.is_empty() {
         return Ok(0);
     }
-    warn_of_open_copy(drift);
-    let keep_good = drift.desired.durable && context.cause != Cause::Drift;
-    steps::apply_steps(
-        drift,
-        parent_dir.entry_or_fault(&drift.desired)?,
-        &ProtectedPaths::new(&host.protected_paths),
-        keep_good,
-        change,
-        &context.stop,
-    )
+    steps::apply_steps(host, drift, parent_dir.entry_or_fault(&drift.desired)?, change, context)
 }
 
 async fn sync_members(host: &HostServices, desired: &FileSpec, parent_dir: ParentDir) -> Result<(), Fault> {

@@ -78,6 +78,10 @@ impl SecuritySpec {
         }
     }
 
+    pub(super) const fn manages_acl(&self) -> bool {
+        self.acl.is_some()
+    }
+
     pub(super) fn grants_capabilities(&self) -> bool {
         self.capabilities.as_ref().is_some_and(|attribute| !attribute.is_empty())
     }

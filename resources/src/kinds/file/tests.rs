@@ -15,13 +15,14 @@ use mgmt_engine::resource::{
     ResourceWatch, Signal, SignalReceiver, VertexTicket,
 };
 use mgmt_host::HostServices;
+use mgmt_host::safety::file_records::FileRecords;
 use mgmt_host::system::files::fsync::FsyncBatcher;
 use mgmt_host::system::watches::FileWatches;
 use mgmt_testkit::mount::TestMount;
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 
 use crate::kind::{
-    BuildContext, BuiltResource, DependencyKey, GraphPaths, ParamProblem, ParamType, ParamValue, Params,
+    BuildContext, BuiltResource, CopiedTree, DependencyKey, GraphPaths, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations,
 };
 use crate::kinds::file::INFO;
@@ -50,6 +51,8 @@ struct Bench {
     fsync: FsyncBatcher,
     protected: Vec<PathBuf>,
     graph_paths: GraphPaths,
+    /// Has the records of files.
+    state: tempfile::TempDir,
     original_format: bool,
     /// The directory that confines every path, relative to the scratch directory.
     confining_dir: Option<&'static str>,
@@ -64,6 +67,7 @@ impl Bench {
             fsync: FsyncBatcher::new(),
             protected: Vec::new(),
             graph_paths: GraphPaths::default(),
+            state: tempfile::tempdir().unwrap(),
             original_format: false,
             confining_dir: None,
         }
@@ -101,6 +105,12 @@ impl Bench {
         fs::symlink_metadata(self.path(name)).is_ok()
     }
 
+    /// Adds a resource with `purge` or without, which copies `source` to `path`.
+    fn add_tree(&mut self, path: &str, source: &str, purges: bool) {
+        let tree = CopiedTree { source: self.path(source), purges, ..CopiedTree::default() };
+        self.graph_paths.filled.insert(self.path(path), vec![Arc::new(tree)]);
+    }
+
     /// Builds a resource from `key: value` pairs. Paths are relative to the scratch directory.
     fn built(&self, pairs: &[(&'static str, &str)]) -> Result<BuiltResource, Vec<ParamProblem>> {
         let mut params = Params::default();
@@ -123,11 +133,13 @@ impl Bench {
     }
 
     fn build(&self, mut params: Params) -> Result<BuiltResource, Vec<ParamProblem>> {
-        let host = Arc::new(HostServices {
+        let mut host = HostServices {
             protected_paths: self.protected.clone(),
             fsync: self.fsync.clone(),
             ..HostServices::for_tests()
-        });
+        };
+        host.safety.file_records = FileRecords::in_directory(self.state.path());
+        let host = Arc::new(host);
         let graph_paths = Arc::new(self.graph_paths.clone());
         let confining_dir = self.confining_dir.map(|name| self.path(name));
         let context = BuildContext {

@@ -3,8 +3,10 @@
 //! The comparison writes nothing, follows no symbolic link below the two roots, and leaves other file systems below the
 //! managed directory alone. This module must not know about the managed directory itself; the check handles it.
 
+mod access;
 mod names;
 pub(super) mod removals;
+mod sharing;
 pub(super) mod watched;
 
 use std::ffi::{OsStr, OsString};
@@ -14,29 +16,29 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::safety::Safeguards;
+use mgmt_host::safety::change::UndoCopies;
+use mgmt_host::system::files::is_world_readable;
 use mgmt_host::system::paths::resolver;
 use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, Stat, accessat, openat, readlinkat, statat};
 use rustix::io::Errno;
 
 use crate::kinds::file::TreeError;
-use crate::kinds::file::attributes::{
-    OwnerIds, check_chown, check_repairable, copied_bits, executable_as, file_type, kept_bits, permission_bits,
-};
+use crate::kinds::file::attributes::{OwnerIds, check_chown, copied_bits, file_type, permission_bits};
 use crate::kinds::file::compared::{ContentsMemory, is_worth_remembering};
 use crate::kinds::file::contents::ContentStream;
+use crate::kinds::file::desired::FileSpec;
+use crate::kinds::file::desired::access::OTHERS_ENTER;
 use crate::kinds::file::desired::options::FileOptions;
-use crate::kinds::file::desired::{DIRECTORY_MODE, FILE_MODE};
 use crate::kinds::file::entry_ref::EntryRef;
-use crate::kinds::file::modes::{FileMode, STICKY};
 use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::protected::{PathRelation, ProtectedPaths, is_mount_point};
 use crate::kinds::file::remove::{DEPTH_MAX, contains_mount, open_subdirectory, unsorted_names};
 use crate::kinds::file::stale_temp::{is_in_use, is_temporary};
 use crate::kinds::file::tree::names::{ignores_case, present_names};
+use crate::kinds::file::tree::sharing::Copier;
 use crate::kinds::file::tree::watched::DueMembers;
-
-const WORLD_WRITABLE: u32 = 0o002;
 
 /// One change below the managed directory. Steps are sorted so that they can be carried out in order.
 #[derive(Debug)]
@@ -44,6 +46,10 @@ pub(super) struct TreeStep {
     /// The path relative to the managed directory.
     pub(super) path: PathBuf,
     pub(super) action: TreeAction,
+    /// The owner and group that it sets.
+    pub(super) ids: OwnerIds,
+    /// Whether there is an entry at the path.
+    pub(super) is_occupied: bool,
     /// Whether the present entry has to be removed first.
     pub(super) remove_first: bool,
     /// Whether it only removes the write access that a copy got from a world-writable source.
@@ -86,29 +92,56 @@ impl fmt::Display for TreeStep {
     }
 }
 
-/// What the comparison decides in a directory, besides the members of the source.
-#[derive(Debug, Clone, Copy)]
+/// What the comparison knows about the directory that it is in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TreeScope {
-    /// Whether other members are removed.
-    pub(super) purge: bool,
-    /// Whether owner, group or mode are desired.
-    pub(super) attributes: bool,
+    /// Whether the members that no source has are removed.
+    purge: bool,
+    /// Whether the members of the source get the desired owner, group and mode.
+    attributes: bool,
+    /// Whether the other members get them too.
+    other_attributes: bool,
+    /// Whether the source's directory is private, or lies in a private one.
+    is_private: bool,
+    /// Whether all users will be able to enter the directory.
+    is_public: bool,
 }
 
-/// The inputs of a comparison, and the steps that it has found.
+impl TreeScope {
+    /// For the managed directory. `is_open`: whether its own mode will let all users enter it.
+    pub(super) fn of_top(desired: &FileSpec, is_open: bool, purge: bool) -> Self {
+        Self {
+            purge,
+            attributes: desired.has_attributes(),
+            other_attributes: desired.has_attributes() && desired.owns_all_entries(),
+            is_private: desired.has_private_source(),
+            is_public: is_open && desired.copies_tree() && is_world_readable(desired.parent()),
+        }
+    }
+}
+
+/// What a comparison has found.
+#[derive(Debug, Default)]
+pub(super) struct TreeDifferences {
+    pub(super) steps: Vec<TreeStep>,
+    /// The copies of private sources that all users can already read.
+    pub(super) exposed: Vec<PathBuf>,
+}
+
+/// The inputs of a comparison, and what it has found.
 pub(super) struct TreeComparison<'a> {
+    pub(super) desired: &'a FileSpec,
     /// The managed directory.
     pub(super) root: &'a Path,
     /// The managed directory with symbolic links resolved, for comparison with protected paths.
     pub(super) resolved: &'a Path,
-    /// Whether the directory is confined, and so are its members.
-    pub(super) confined: bool,
     pub(super) source: Option<&'a Path>,
     pub(super) ids: OwnerIds,
-    pub(super) mode: Option<&'a FileMode>,
     pub(super) options: &'a FileOptions,
-    pub(super) force: bool,
     pub(super) scope: TreeScope,
+    pub(super) safety: &'a Safeguards,
+    /// Whether it updates the host's records of files.
+    pub(super) keeps_records: bool,
     pub(super) others: &'a MembersOfOthers,
     pub(super) protected: &'a ProtectedPaths,
     /// Whether to log which members of the source cannot be copied.
@@ -116,7 +149,7 @@ pub(super) struct TreeComparison<'a> {
     /// The members to compare. All others are known to be right.
     pub(super) touched: &'a TouchedPaths,
     pub(super) contents: Option<ContentsMemory<'a>>,
-    pub(super) steps: Vec<TreeStep>,
+    pub(super) found: TreeDifferences,
     pub(super) still_due: DueMembers,
 }
 
@@ -150,7 +183,7 @@ impl TreeComparison<'_> {
                 format!("deeper than {DEPTH_MAX} directories"),
             ));
         }
-        let steps_before = self.steps.len();
+        let steps_before = self.found.steps.len();
         let touched = self.touched.names_in(relative);
         let touched =
             touched.filter(|_| target_dir.is_some() && !source.into_iter().chain(target_dir).any(ignores_case));
@@ -162,7 +195,7 @@ impl TreeComparison<'_> {
                 unless_gone(self.compare_member(&relative.join(name), name, source, target_dir, depth), source, name)?;
             }
         }
-        if let (true, Some(target_dir)) = (self.scope.purge || self.scope.attributes, target_dir) {
+        if let (true, Some(target_dir)) = (self.scope.purge || self.scope.other_attributes, target_dir) {
             let present = present_names(target_dir, touched.as_deref());
             for name in present.map_err(|error| Fault::path("read", &self.root.join(relative), error))? {
                 if wanted.binary_search(&name).is_ok() || self.is_skipped(relative, &name) {
@@ -187,7 +220,9 @@ impl TreeComparison<'_> {
             }
         }
         match target_dir {
-            Some(target_dir) if self.steps[steps_before..].iter().any(|step| step.path.parent() == Some(relative)) => {
+            Some(target_dir)
+                if self.found.steps[steps_before..].iter().any(|step| step.path.parent() == Some(relative)) =>
+            {
                 accessat(target_dir, c".", Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)
                     .map_err(|error| Fault::path("write into", &self.root.join(relative), error))
             }
@@ -201,20 +236,27 @@ impl TreeComparison<'_> {
             || (self.options.skip_managed && self.others.own(&directory.join(name)))
     }
 
-    /// Compares the members of a directory below the managed one.
+    /// Compares the members of a directory below the managed one. `bits` are the permissions that it will have.
     fn walk_below(
         &mut self,
-        relative: &Path,
-        source: Option<&OwnedFd>,
+        (relative, bits): (&Path, u32),
+        source: Option<(&OwnedFd, &Stat)>,
         target_dir: Option<&OwnedFd>,
         depth: usize,
     ) -> Result<(), Fault> {
         let scope = self.scope;
+        let has_other_attributes = self.others.decide_attributes_in(relative);
+        let belongs_to_other = has_other_attributes
+            || self.others.copy_with_attributes_into(relative)
+            || (self.source.is_some() && self.others.own(relative));
         self.scope = TreeScope {
             purge: scope.purge && !self.others.need_all_of(relative),
-            attributes: scope.attributes && !self.others.decide_attributes_in(relative),
+            attributes: scope.attributes && !has_other_attributes,
+            other_attributes: scope.other_attributes && !belongs_to_other,
+            is_private: source.is_some_and(|(_, stat)| self.is_private(relative, stat)),
+            is_public: scope.is_public && bits & OTHERS_ENTER != 0,
         };
-        let result = self.walk(relative, source, target_dir, depth + 1);
+        let result = self.walk(relative, source.map(|(directory, _)| directory), target_dir, depth + 1);
         self.scope = scope;
         result
     }
@@ -237,21 +279,30 @@ impl TreeComparison<'_> {
             Some(Err(error)) => return Err(Fault::path("inspect", &path, error)),
         };
         present.iter().chain([&wanted]).for_each(|stat| self.still_due.add_if_linked(relative, stat));
+        let copier = self.copier_of(relative, &wanted)?;
+        if copier == Copier::Other {
+            return Ok(());
+        }
         if let (false, Some(present), Some(target_dir)) = (self.options.replace, &present, target_dir)
             && (file_type(&wanted), file_type(present)) != (FileType::Directory, FileType::Directory)
         {
-            // The member stays as it is, so it is treated like one that the source does not have and no purge removes.
-            let purge = std::mem::replace(&mut self.scope.purge, false);
-            let result = self.check_other_member(relative, name, target_dir, depth);
-            self.scope.purge = purge;
-            return result;
+            // The member keeps its type and contents.
+            if self.scope.other_attributes {
+                let purge = std::mem::replace(&mut self.scope.purge, false);
+                let result = self.check_other_member(relative, name, target_dir, depth);
+                self.scope.purge = purge;
+                return result;
+            } else if file_type(present) != FileType::Directory {
+                self.check_attributes(relative, name, target_dir, (present, Some(&wanted)))?;
+            }
+            return Ok(());
         }
-        let steps_before = self.steps.len();
+        let steps_before = self.found.steps.len();
         match file_type(&wanted) {
-            // An existing directory whose members another resource copies is left to that resource.
-            FileType::Directory if present.is_some() && self.others.fill(relative) => return Ok(()),
+            FileType::Directory if present.is_some() && self.others.exclude_copies_in(relative) => return Ok(()),
             FileType::Directory => {
-                return self.compare_directory(relative, name, source, target_dir, (&wanted, present.as_ref()), depth);
+                let entries = (&wanted, present.as_ref());
+                return self.compare_directory((relative, name), (source, target_dir), entries, copier, depth);
             }
             // The type of a path that another resource manages is up to that resource.
             _ if self.others.own(relative) => return Ok(()),
@@ -270,9 +321,9 @@ impl TreeComparison<'_> {
                 return Ok(());
             }
         }
-        match target_dir {
-            Some(target_dir) if self.steps.len() == steps_before => {
-                self.check_attributes(relative, name, target_dir, (present.as_ref(), Some(&wanted)))
+        match target_dir.zip(present.as_ref()) {
+            Some((target_dir, present)) if self.found.steps.len() == steps_before => {
+                self.check_attributes(relative, name, target_dir, (present, Some(&wanted))).map(drop)
             }
             _ => Ok(()),
         }
@@ -280,27 +331,34 @@ impl TreeComparison<'_> {
 
     fn compare_directory(
         &mut self,
-        relative: &Path,
-        name: &OsStr,
-        source: &OwnedFd,
-        target_dir: Option<&OwnedFd>,
+        (relative, name): (&Path, &OsStr),
+        (source, target_dir): (&OwnedFd, Option<&OwnedFd>),
         (wanted, present): (&Stat, Option<&Stat>),
+        copier: Copier,
         depth: usize,
     ) -> Result<(), Fault> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let source_dir =
             openat(source, name, flags, Mode::empty()).map_err(|error| self.source_fault(relative, error))?;
-        let is_directory = present.is_some_and(|stat| file_type(stat) == FileType::Directory);
-        if !is_directory {
+        let source = Some((&source_dir, wanted));
+        let Some((present, target_dir)) = present.filter(|stat| file_type(stat) == FileType::Directory).zip(target_dir)
+        else {
             let remove_first = self.must_remove_first(relative, name, target_dir, present, true)?;
-            self.add_step(relative, TreeAction::Directory(self.bits_of_new_copy(wanted)), remove_first);
-            return self.walk_below(relative, Some(&source_dir), None, depth);
-        }
-        let Some(target_dir) = target_dir else { unreachable!("something was found in it") };
+            let (bits, ids) = self.access_to_new_copy(relative, wanted);
+            let step = self.add_step(relative, TreeAction::Directory(bits), ids);
+            step.remove_first = remove_first;
+            step.is_occupied = present.is_some();
+            return self.walk_below((relative, bits), source, None, depth);
+        };
         match open_subdirectory(target_dir, Path::new(name)) {
             Ok(directory) => {
-                self.check_attributes(relative, name, target_dir, (present, Some(wanted)))?;
-                self.walk_below(relative, Some(&source_dir), Some(&directory), depth)
+                let is_created = || self.safety.file_records.is_created(&self.root.join(relative));
+                let bits = if copier == Copier::This && (self.scope.other_attributes || is_created()) {
+                    self.check_attributes(relative, name, target_dir, (present, Some(wanted)))?
+                } else {
+                    self.check_directory_mode(relative, name, target_dir, (present, wanted), copier)?
+                };
+                self.walk_below((relative, bits), source, Some(&directory), depth)
             }
             Err(TreeError(Errno::XDEV)) => {
                 Err(Fault::path("copy into", &self.root.join(relative), "it is on another file system"))
@@ -327,18 +385,31 @@ impl TreeComparison<'_> {
             let path = self.root.join(relative);
             let present_file =
                 openat(directory, name, flags, Mode::empty()).map_err(|error| Fault::path("read", &path, error))?;
-            if self.has_contents(relative, &path, (&source_file, wanted), (&present_file.into(), stat))? {
+            let is_equal = self.has_contents(relative, &path, (&source_file, wanted), (&present_file.into(), stat))?;
+            self.check_exposure(relative, (stat, wanted), is_equal)?;
+            if is_equal {
+                if self.keeps_records {
+                    self.safety.note_declared_version(
+                        &path,
+                        stat.into(),
+                        UndoCopies::by_sensitivity(self.desired.sensitive),
+                    );
+                }
                 return Ok(());
             }
-            check_chown(&path, self.ids.or_present(stat), None)?;
+            let ids = self.ids.or_present(stat);
+            check_chown(&path, ids, None)?;
             let mode = self.wanted_bits(stat, Some(wanted));
             let mode = if self.is_open_copy(relative, stat, wanted) { copied_bits(mode) } else { mode };
-            self.add_step(relative, TreeAction::Copy { mode, replaces: Some(*stat) }, false);
+            self.record_access(relative, stat, wanted);
+            self.add_step(relative, TreeAction::Copy { mode, replaces: Some(*stat) }, ids);
             return Ok(());
         }
         let remove_first = self.must_remove_first(relative, name, target_dir, present, false)?;
-        let mode = self.bits_of_new_copy(wanted);
-        self.add_step(relative, TreeAction::Copy { mode, replaces: None }, remove_first);
+        let (mode, ids) = self.access_to_new_copy(relative, wanted);
+        let step = self.add_step(relative, TreeAction::Copy { mode, replaces: None }, ids);
+        step.remove_first = remove_first;
+        step.is_occupied = present.is_some();
         Ok(())
     }
 
@@ -381,7 +452,9 @@ impl TreeComparison<'_> {
             return Ok(());
         }
         let remove_first = self.must_remove_first(relative, name, target_dir, present, false)?;
-        self.add_step(relative, TreeAction::Link(target), remove_first);
+        let step = self.add_step(relative, TreeAction::Link(target), self.ids);
+        step.remove_first = remove_first;
+        step.is_occupied = present.is_some();
         Ok(())
     }
 
@@ -401,14 +474,19 @@ impl TreeComparison<'_> {
         if replaceable && !for_directory {
             return Ok(false);
         }
-        if !self.force {
+        if !self.desired.force {
             return Err(Fault::path(
                 "replace",
                 &path,
                 "an entry of a different type exists there; set force to replace it",
             ));
         }
-        let entry = EntryRef { dir: target_dir.as_fd(), name: Path::new(name), path: &path, confined: self.confined };
+        let entry = EntryRef {
+            dir: target_dir.as_fd(),
+            name: Path::new(name),
+            path: &path,
+            confined: self.desired.confined_to.is_some(),
+        };
         self.protected.check_removable(entry, &self.resolved.join(relative))?;
         if self.others.need(relative)
             || contains_mount(target_dir, name, 0).map_err(|error| Fault::path("scan", &path, error))?
@@ -454,117 +532,49 @@ impl TreeComparison<'_> {
             return Ok(());
         }
         let is_directory = file_type(&stat) == FileType::Directory;
+        let copies = self.others.copies_of(relative);
+        if !copies.is_empty() {
+            // Those sources are not watched here.
+            self.still_due.add(relative, Touch::Attributes);
+        }
         if self.scope.purge && !(is_directory && self.options.keep_directories) {
-            if self.others.copy_from_above(relative) {
-                // That source is not watched here.
-                self.still_due.add(relative, Touch::Attributes);
-            }
             let must_stay = contains_protected || self.others.need(relative) || self.others.need_for_unit(relative);
             if !must_stay
                 && !self.contains_spared(relative, name, target_dir)?
                 && !contains_mount(target_dir, name, 0).map_err(|TreeError(error)| fault(error))?
             {
-                self.add_step(relative, TreeAction::Remove, false);
+                self.add_step(relative, TreeAction::Remove, OwnerIds::default());
                 return Ok(());
             }
         }
-        self.check_attributes(relative, name, target_dir, (Some(&stat), None))?;
+        // A tree further up leaves the attributes in this directory to this resource.
+        let has_other_attributes =
+            self.source.is_some() && copies.iter().any(|copy| copy.tree.has_attributes && copy.depth.is_ge());
+        if self.scope.other_attributes && !has_other_attributes {
+            self.check_attributes(relative, name, target_dir, (&stat, None))?;
+        }
         if !is_directory || !self.options.enters_level(depth + 1) {
             return Ok(());
         }
         // A kept directory may have members that have to go.
         match open_subdirectory(target_dir, Path::new(name)) {
-            Ok(directory) => self.walk_below(relative, None, Some(&directory), depth),
+            Ok(directory) => self.walk_below((relative, permission_bits(&stat)), None, Some(&directory), depth),
             Err(TreeError(Errno::XDEV)) => Ok(()),
             Err(TreeError(error)) => Err(fault(error)),
         }
     }
 
-    /// Gives a member the desired owner, group and mode. A copy also becomes executable with its source.
-    fn check_attributes(
-        &mut self,
-        relative: &Path,
-        name: &OsStr,
-        target_dir: &OwnedFd,
-        (present, source): (Option<&Stat>, Option<&Stat>),
-    ) -> Result<(), Fault> {
-        let Some(stat) = present.filter(|_| !self.others.own(relative) && !self.others.live_in(relative)) else {
-            return Ok(());
-        };
-        if !self.scope.attributes
-            && (self.mode.is_some() || self.options.directory_mode.is_some() || !self.ids.is_empty())
-        {
-            // Another resource decides them here.
-            return Ok(());
-        }
-        let (path, wanted_bits) = (self.root.join(relative), self.wanted_bits(stat, source));
-        let has_bits = file_type(stat) == FileType::Symlink || permission_bits(stat) == wanted_bits;
-        let has_attributes = has_bits && self.ids.differing_from(stat).is_empty();
-        let is_open = source.is_some_and(|source| self.is_open_copy(relative, stat, source));
-        if has_attributes && !is_open {
-            return Ok(());
-        }
-        let entry = EntryRef { dir: target_dir.as_fd(), name: Path::new(name), path: &path, confined: self.confined };
-        check_repairable(entry, self.ids, stat)?;
-        let bits = if is_open { copied_bits(wanted_bits) } else { wanted_bits };
-        self.add_step(relative, TreeAction::SetAttributes(bits), false).only_closes_copy = has_attributes;
-        Ok(())
-    }
-
-    /// The permission bits of a new file or directory.
-    fn bits_of_new_copy(&self, source: &Stat) -> u32 {
-        let member_type = file_type(source);
-        let (default, source_bits) = match member_type {
-            FileType::Directory => (DIRECTORY_MODE, permission_bits(source)),
-            _ => (FILE_MODE, permission_bits(source) & 0o777),
-        };
-        let bits = match self.options.mode_for(self.mode, member_type == FileType::Directory) {
-            _ if !self.options.source_modes => default,
-            // An octal mode limits the write access itself.
-            Some(FileMode::Exact(_)) if self.scope.attributes => source_bits,
-            // Such a directory is shared on purpose, like /tmp.
-            _ if source_bits & STICKY != 0 => source_bits,
-            _ => copied_bits(source_bits),
-        };
-        self.new_bits(bits, member_type)
-    }
-
-    /// Whether a member has the permissions of its world-writable source, although no resource declares its mode.
-    fn is_open_copy(&self, relative: &Path, present: &Stat, source: &Stat) -> bool {
-        let (bits, member_type) = (permission_bits(present) & (STICKY | 0o777), file_type(present));
-        bits & (STICKY | WORLD_WRITABLE) == WORLD_WRITABLE
-            && bits == permission_bits(source) & (STICKY | 0o777)
-            && member_type != FileType::Symlink
-            && self.options.follows_source_mode()
-            && self.options.mode_for(self.mode, member_type == FileType::Directory).is_none()
-            && !relative.ancestors().any(|path| self.others.decide_attributes_in(path))
-    }
-
-    /// The desired permission bits of a present member.
-    fn wanted_bits(&self, stat: &Stat, source: Option<&Stat>) -> u32 {
-        let kept = kept_bits(self.ids, stat);
-        match source.filter(|_| file_type(stat) == FileType::RegularFile && self.options.follows_source_mode()) {
-            Some(source) => self.new_bits(executable_as(kept, permission_bits(source)), file_type(stat)),
-            None => self.new_bits(kept, file_type(stat)),
-        }
-    }
-
-    /// These permission bits, changed by the desired mode. With `directory_mode`, both modes apply as written.
-    fn new_bits(&self, bits: u32, member_type: FileType) -> u32 {
-        match (&self.options.directory_mode, self.mode, member_type) {
-            _ if !self.scope.attributes => bits,
-            (None, Some(mode), _) => mode.member_bits(bits, member_type == FileType::Directory),
-            (Some(mode), _, FileType::Directory) => mode.bits(bits, true),
-            (Some(_), Some(mode), FileType::RegularFile) => mode.bits(bits, false),
-            _ => bits,
-        }
-    }
-
-    fn add_step(&mut self, relative: &Path, action: TreeAction, remove_first: bool) -> &mut TreeStep {
+    fn add_step(&mut self, relative: &Path, action: TreeAction, ids: OwnerIds) -> &mut TreeStep {
         let touch = if matches!(action, TreeAction::SetAttributes(_)) { Touch::Attributes } else { Touch::Whole };
         self.still_due.add(relative, touch);
-        self.steps.push(TreeStep { path: relative.to_path_buf(), action, remove_first, only_closes_copy: false });
-        self.steps.last_mut().expect("a step was just added")
+        self.found.steps.push_mut(TreeStep {
+            path: relative.to_path_buf(),
+            action,
+            ids,
+            is_occupied: true,
+            remove_first: false,
+            only_closes_copy: false,
+        })
     }
 
     fn source_fault(&self, relative: &Path, error: Errno) -> Fault {

@@ -8,7 +8,7 @@ pub(super) mod edit_basis;
 pub(super) mod unnamed;
 
 use std::fs::File;
-use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
@@ -19,6 +19,7 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::safety::change::Change;
+use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::selinux;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
@@ -65,8 +66,8 @@ impl NewFileVersion<'_> {
 
 /// A file or symbolic link under a temporary name. Dropping it removes the file, unless it has been renamed.
 #[derive(Debug)]
-pub(super) struct TempFile<'a> {
-    parent: BorrowedFd<'a>,
+pub(super) struct TempFile<D: AsFd> {
+    parent: D,
     pub(super) name: PathBuf,
     /// `None` for a symbolic link.
     pub(super) file: Option<File>,
@@ -74,7 +75,7 @@ pub(super) struct TempFile<'a> {
     renamed: bool,
 }
 
-impl<'a> TempFile<'a> {
+impl<'a> TempFile<BorrowedFd<'a>> {
     /// Writes a complete new version, ready to be renamed.
     pub(super) fn create_with_contents(
         entry: EntryRef<'a>,
@@ -138,6 +139,19 @@ impl<'a> TempFile<'a> {
         Ok(temporary)
     }
 
+    /// Lets it outlive the borrow of its directory. `parent` is the same directory.
+    pub(super) fn with_parent<D: AsFd>(mut self, parent: D) -> TempFile<D> {
+        let renamed = std::mem::replace(&mut self.renamed, true);
+        TempFile { parent, name: std::mem::take(&mut self.name), file: self.file.take(), length: self.length, renamed }
+    }
+}
+
+impl<D: AsFd> TempFile<D> {
+    /// Its size and time.
+    pub(super) fn version(&self) -> Option<FileStamp> {
+        self.file.as_ref()?.metadata().ok().as_ref().map(FileStamp::from)
+    }
+
     /// Renames it over the target. With `only_create`, a target that exists stays, and the result is false.
     pub(super) fn persist(
         &mut self,
@@ -163,7 +177,7 @@ impl<'a> TempFile<'a> {
         let mut passed_on = Ok(());
         // Keeping the version for undo takes long enough for another program to write.
         let replace = || {
-            basis.is_still_at(entry).ok_or(None)?;
+            basis.is_still_at(entry).ok_or(None::<Errno>)?;
             self.rename(entry, false).map_err(Some)?;
             passed_on = self.file.as_ref().map_or(Ok(()), |file| basis.pass_on_appended(file));
             Ok(())
@@ -193,14 +207,14 @@ impl<'a> TempFile<'a> {
 
     fn rename(&self, entry: EntryRef<'_>, only_create: bool) -> Result<(), Errno> {
         if only_create {
-            match renameat_with(self.parent, &self.name, entry.dir, entry.name, RenameFlags::NOREPLACE) {
+            match renameat_with(&self.parent, &self.name, entry.dir, entry.name, RenameFlags::NOREPLACE) {
                 // Some file systems, such as NFS, lack the flag. There the test and the rename are two steps.
                 Err(Errno::INVAL | Errno::NOSYS) if entry.stat().is_ok() => return Err(Errno::EXIST),
                 Err(Errno::INVAL | Errno::NOSYS) => {}
                 result => return result,
             }
         }
-        renameat(self.parent, &self.name, entry.dir, entry.name)
+        renameat(&self.parent, &self.name, entry.dir, entry.name)
     }
 
     /// The open file; `None` for a symbolic link.
@@ -209,12 +223,12 @@ impl<'a> TempFile<'a> {
     }
 }
 
-impl Drop for TempFile<'_> {
+impl<D: AsFd> Drop for TempFile<D> {
     fn drop(&mut self) {
         if self.renamed {
             return;
         }
-        if let Err(error) = unlinkat(self.parent, &self.name, AtFlags::empty())
+        if let Err(error) = unlinkat(&self.parent, &self.name, AtFlags::empty())
             && error != Errno::NOENT
         {
             tracing::warn!("cannot remove the temporary file {}: {error}", self.name.display());

@@ -52,9 +52,9 @@ on no other branch or tag, or untracked or ignored files in the way. That includ
 new commit replaces with a file or symlink.
 
 With `force`, mgmt discards any local work that blocks a checkout, and logs what it discarded. If the new commit
-replaces a directory with a file or symlink, the directory's contents are lost too. Untracked and ignored files that are
-not in the way are always kept. Edits hidden by `--skip-worktree` or `--assume-unchanged` are never discarded: a
-checkout that would change those files fails.
+replaces a directory with a file or symlink, that includes the directory's contents. `mgmt undo PATH` restores the
+files, and local commits stay in the reflog. Untracked and ignored files that are not in the way are always kept. Edits
+hidden by `--skip-worktree` or `--assume-unchanged` are never discarded: a checkout that would change those files fails.
 
 ## Managing files inside a clone
 

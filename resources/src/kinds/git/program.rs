@@ -7,7 +7,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_engine::resource::{ApplyContext, Fault, StopSignal};
+use mgmt_host::HostRef;
 use mgmt_host::system::files::if_present;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::tools::{Tool, ToolOutput, format_status};
@@ -63,6 +64,8 @@ pub(super) struct GitProgram<'a> {
     pub(super) directory: PathBuf,
     pub(super) handle: DirectoryHandle,
     pub(super) stop: StopSignal,
+    /// `None` in a check.
+    pub(super) repair: Option<(&'a HostRef, &'a ApplyContext)>,
 }
 
 impl GitProgram<'_> {

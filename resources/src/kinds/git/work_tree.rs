@@ -11,12 +11,12 @@ use mgmt_host::system::tools::ToolOutput;
 
 pub(super) use super::carried::LocalWork;
 use super::carried::{CarriedFiles, PATHS_PER_CALL, committed_text, obstacle};
-use super::gitlinks;
 use super::managed::read;
 use super::program::GitProgram;
 use super::remote::{self, Target, abbreviate, commit_of};
 use super::repository::find_git_directory;
 use super::url::GitUrl;
+use super::{backup, gitlinks};
 use crate::kinds::common::file_names::{NAMES_SHOWN_MAX, list_names};
 
 /// The commit that mgmt has checked out last. It is no local work, even if no branch of the source has it.
@@ -40,6 +40,8 @@ pub(super) struct WorkTree<'a> {
     pub(super) head: Option<String>,
     /// The tracked files that differ from `head`, in words, without those that the graph has changed.
     pub(super) edits: Option<String>,
+    /// Their names.
+    edited: Vec<String>,
     /// The tracked files, if all of them are gone. Nobody means that as local work.
     missing: Vec<String>,
 }
@@ -79,7 +81,7 @@ impl<'a> WorkTree<'a> {
         let git_directory = find_git_directory(&git).await?;
         let head = commit_of(&git, "HEAD").await?;
         if !git_directory.join("index").exists() {
-            return Ok(Self { git, git_directory, head: None, edits: None, missing: Vec::new() });
+            return Ok(Self { git, git_directory, head: None, edits: None, edited: Vec::new(), missing: Vec::new() });
         }
         let status =
             git.run(&["status", "-z", "--no-renames", "--untracked-files=no", "--ignore-submodules=all"]).await?;
@@ -93,7 +95,14 @@ impl<'a> WorkTree<'a> {
         }
         let edits = list_names(&files).map(|names| format!("local changes in {names}"));
         let is_empty = are_deleted && git.directory == git.managed.top && Box::pin(is_emptied(&git, &files)).await?;
-        Ok(Self { git, git_directory, head, edits, missing: if is_empty { files } else { Vec::new() } })
+        Ok(Self {
+            git,
+            git_directory,
+            head,
+            edits,
+            missing: if is_empty { files.clone() } else { Vec::new() },
+            edited: files,
+        })
     }
 
     /// Describes the origin, if it is not the source.
@@ -218,7 +227,7 @@ impl<'a> WorkTree<'a> {
     }
 
     /// The untracked and ignored files that the files of the target displace. The clone must have its commit.
-    async fn untracked_in_the_way(&self, target: &Target) -> Result<Option<String>, Fault> {
+    async fn displaced_files(&self, target: &Target) -> Result<Vec<String>, Fault> {
         // The index lacks what the target adds.
         let listing = [
             "diff-index",
@@ -237,6 +246,12 @@ impl<'a> WorkTree<'a> {
         for paths in Vec::from_iter(obstacles).chunks(PATHS_PER_CALL) {
             files.extend(self.untracked(&[&["--"], paths].concat()).await?);
         }
+        Ok(files)
+    }
+
+    /// The same in words.
+    async fn untracked_in_the_way(&self, target: &Target) -> Result<Option<String>, Fault> {
+        let files = self.displaced_files(target).await?;
         let plural = if files.len() == 1 { "" } else { "s" };
         Ok(list_names(&files).map(|names| format!("the untracked file{plural} {names} in the way")))
     }
@@ -291,12 +306,24 @@ impl<'a> WorkTree<'a> {
             for (work, _) in tree.work_in_the_way(target, local_work).await.map_err(Fault::untouched)? {
                 tracing::warn!("{}: `force` discards {work}", tree.git.directory.display());
             }
+            Box::pin(tree.back_up_local_work(target)).await.map_err(Fault::untouched)?;
         }
         if !tree.missing.is_empty() {
             let tool = tree.git.tool(&["checkout-index", "--index", "-z", "--stdin"]).input(tree.missing.join("\0"));
             tree.git.run_tool("checkout-index", tool.uninterrupted()).await?;
         }
         Box::pin(tree.check_out(target, local_work)).await
+    }
+
+    /// Keeps the files that a forced checkout overwrites or removes. Local commits stay in the reflog.
+    async fn back_up_local_work(&self, target: &Target) -> Result<(), Fault> {
+        let Some((host, context)) = self.git.repair else { return Ok(()) };
+        let mut names = [self.edited.clone(), self.displaced_files(target).await?].concat();
+        if self.head.as_ref() != Some(&target.commit) {
+            names.extend(gitlinks::replaced_with_data(&self.git, &target.commit).await?);
+            names.extend(CarriedFiles::find(&self.git, &target.commit, LocalWork::Discard).await?.conflicts);
+        }
+        backup::back_up(host, context, names.iter().map(|name| self.git.directory.join(name)).collect()).await
     }
 
     /// Returns the output of git, and the files that it had to remove.

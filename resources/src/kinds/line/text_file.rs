@@ -56,7 +56,7 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<PartDrift>, Fault> {
-        let result = self.0.check(context).await;
+        let result = self.0.check(context).await.and_then(|result| self.0.warn_of_exposure(result, context));
         let Some(package) = context.planned_effects.package() else { return result };
         let words = match &result {
             Err(fault) if fault.is_missing() && fault.directory().is_none() => {
@@ -71,7 +71,7 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     }
 
     async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        self.0.apply(drift, context).await
+        self.0.warn_after_repair(self.0.apply(drift, context).await?)
     }
 }
 

@@ -25,6 +25,7 @@ pub static INFO: KindInfo = KindInfo {
         identity: Identity::Path,
         paths: CreatedPaths::At(&["path", "name"]),
         is_merged: true,
+        content_fields: &["device", "options"],
         ..KindTraits::RESTORED
     },
     summary: "mounts a file system, now and at boot",

@@ -49,7 +49,12 @@ use policy::AptView;
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "pkg_source",
-    traits: KindTraits { is_reversible: true, private_fields: &["key_url"], ..KindTraits::CAUTIOUS },
+    traits: KindTraits {
+        is_reversible: true,
+        content_fields: &["url", "options"],
+        private_fields: &["key_url"],
+        ..KindTraits::CAUTIOUS
+    },
     summary: "adds an apt repository or a dnf (yum) repository, with its signing key and pin",
     notes: "\
 With apt, manages /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/mgmt-NAME.gpg and
@@ -154,7 +159,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         [ManagedObject::at(&source.path(), evidence).removed_by(removal).unwanted_if(source.is_absent)].into();
     let has_sources = |path: &&PathBuf| source.source_places().iter().any(|place| path.starts_with(place));
     let managed_files = context.graph_paths.owned.iter().filter(has_sources).cloned().collect();
-    let resource = PkgSource { source: Arc::new(source), key, managed_files, host: HostRef(Arc::clone(context.host)) };
+    let has_secret = context.privacy.secrets.is_some();
+    let resource =
+        PkgSource { source: Arc::new(source), key, managed_files, has_secret, host: HostRef(Arc::clone(context.host)) };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
 }
 
@@ -169,6 +176,8 @@ struct PkgSource {
     key: Option<SigningKey>,
     /// The files with sources that resources of the graph own.
     managed_files: BTreeSet<PathBuf>,
+    /// Whether the file with the source is for root only.
+    has_secret: bool,
     host: HostRef,
 }
 
@@ -282,10 +291,7 @@ fn text_change(sources: &ArrangedSources, pin: Option<&ChosenPin>) -> Result<Opt
     }
     for (OtherFile { path, .. }, version) in &sources.edits {
         // An address may contain a login, and a section of dnf a password.
-        if !source.is_dnf()
-            && !version.after.contains(&b'@')
-            && path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0)
-        {
+        if !source.is_dnf() && !version.after.contains(&b'@') && mgmt_host::system::files::is_world_readable(path) {
             let title = format!("\n# {}\n", path.display());
             before.extend(title.bytes().chain(read(path)?.unwrap_or_default()));
             after.extend(title.as_bytes().iter().chain(&version.after));
@@ -617,7 +623,8 @@ impl PkgSource {
         for directory in missing.into_iter().rev() {
             self.repair_entry(&directory.join(""), &[("state", "exists"), ("mode", "0755")], None, context).await?;
         }
-        let settings = [("state", "exists"), ("mode", "0644"), ("owner", "0")];
+        let mode = if self.has_secret && path == self.source.path() { "0600" } else { "0644" };
+        let settings = [("state", "exists"), ("mode", mode), ("owner", "0")];
         Ok(self.repair_entry(path, &settings, Some(contents), context).await?.then(|| format!("{part} written")))
     }
 

@@ -542,7 +542,7 @@ impl Resource for ScriptResource {
         }
         let owned = self.paths(&self.kind.manifest.owns);
         let set = Box::pin(call.set(&differences.names, context));
-        let rest = undo::recording(call, owned, context.cause, self.kind.manifest.undo, set).await;
+        let rest = undo::recording(call, owned, context, self.kind.manifest.undo, set).await;
         self.kind.shared.note_change();
         let rest = rest?;
         self.log_new_notes(&rest.notes);

@@ -12,10 +12,11 @@ use mgmt_engine::resource::PlannedEffects;
 use mgmt_engine::resource::{ApplyContext, Cause, Fault};
 use mgmt_host::Machine;
 use mgmt_host::gates::links;
-use mgmt_host::safety::change::{Keep, PathChange};
+use mgmt_host::safety::change::{Keep, PathChange, UndoCopies};
 use mgmt_host::safety::restore_point::{self, RestoreOutcome};
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::paths_in;
+use mgmt_host::system::files::privacy::OTHERS_READ;
 use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_host::system::watches::FileWatches;
 use mgmt_host::{HostRef, HostServices};
@@ -31,6 +32,9 @@ const RECORDS_FOLDER: &str = "scripts-1";
 const RECORD_ENDING: &str = "earlier";
 /// Earlier releases pass over these records.
 const REFRESH_ENDING: &str = "refreshed";
+
+/// The largest private file of a script that gets a backup.
+const PRIVATE_BYTES_MAX: u64 = 16 << 20;
 
 /// Tells by its `kind[name]` and its paths whether an operator has paused a resource.
 pub type PauseTest<'a> = &'a (dyn Fn(&str, &[PathBuf]) -> bool + Sync);
@@ -111,18 +115,25 @@ pub(super) fn record(
 pub(super) async fn recording<T>(
     call: ScriptCall<'_>,
     mut paths: Vec<PathBuf>,
-    cause: Cause,
+    context: &ApplyContext,
     for_deploy: bool,
     set: impl Future<Output = Result<T, Fault>>,
 ) -> Result<T, Fault> {
     paths.retain(|path| path.is_symlink() || !path.is_dir());
+    let files = || paths.iter().filter_map(|path| path.symlink_metadata().ok());
     // A script may make secrets of its own, such as a password or a key.
-    let has_secret = call.is_sensitive
-        || call.arguments.iter().any(|argument| argument.value_type == ValueType::Secret)
-        || paths.iter().any(|path| path.symlink_metadata().is_ok_and(|file| file.mode() & 0o004 == 0));
+    let is_private = call.arguments.iter().any(|argument| argument.value_type == ValueType::Secret)
+        || files().any(|file| file.mode() & OTHERS_READ == 0);
+    let for_undo = match is_private {
+        // A large private file is no configuration, but something like swap space.
+        true if !call.is_sensitive && files().all(|file| file.len() <= PRIVATE_BYTES_MAX) => UndoCopies::Private,
+        true => UndoCopies::Sensitive,
+        false => UndoCopies::by_sensitivity(call.is_sensitive),
+    };
+    let held_as = if call.arguments.iter().any(Argument::wants_absence) { None } else { context.id.as_ref() };
     let paths: Vec<_> = paths.into_iter().map(|path| (path, PathChange::ByProgram)).collect();
-    let keep = Keep { for_undo: !has_secret, for_deploy };
-    let mut change = call.host.safety.change(&paths, cause, keep).map_err(Fault::untouched)?;
+    let keep = Keep { for_undo, for_deploy, held_as };
+    let mut change = call.host.safety.change(&paths, context.cause, keep).map_err(Fault::untouched)?;
     change.sync(&call.host.fsync).await;
     let result = set.await;
     change.done(None);
@@ -143,11 +154,11 @@ impl EarlierAnswer {
             }
             return Ok(());
         } else if let Some(answer) = &self.answer {
-            return recording(call, recorded, context.cause, true, Box::pin(call.undo(answer, &context))).await;
+            return recording(call, recorded, &context, true, Box::pin(call.undo(answer, &context))).await;
         }
         let rest = match call.get_when_ready().await?.1 {
             rest if rest.is_empty() || rest.reported_only.is_some() => rest,
-            found => recording(call, recorded, context.cause, true, Box::pin(call.set(&found.names, &context))).await?,
+            found => recording(call, recorded, &context, true, Box::pin(call.set(&found.names, &context))).await?,
         };
         rest.require_wanted_values()
     }

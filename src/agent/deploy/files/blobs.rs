@@ -303,7 +303,12 @@ mod tests {
         let file = BundleEntry::File { hash: ContentHash::of("right"), size: 5, executable: false };
         let entries = [("d", BundleEntry::Directory), ("d/graph.yaml", file), ("link", BundleEntry::Link("d".into()))];
         let entries = entries.into_iter().map(|(path, entry)| (path.to_owned(), entry)).collect();
-        let list = serde_json::to_vec(&BundleList { graph: "d/graph.yaml".to_owned(), entries }).unwrap();
+        let list = serde_json::to_vec(&BundleList {
+            graph: "d/graph.yaml".to_owned(),
+            entries,
+            private_modes: BTreeMap::new(),
+        })
+        .unwrap();
         let bundle = BundleId { hash: ContentHash::of(&list), size: list.len() as u64 };
         fs::create_dir(&blobs.directory).unwrap();
         fs::write(blobs.path(bundle.hash), &list).unwrap();

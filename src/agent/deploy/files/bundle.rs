@@ -45,6 +45,10 @@ pub struct BundleList {
     pub graph: String,
     /// All entries, by their relative paths. The directory of each is an entry too.
     pub entries: BTreeMap<String, BundleEntry>,
+    /// The modes of the files and directories that are more private than the graph. Only a site that is sent over SSH
+    /// may have some.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub private_modes: BTreeMap<String, u32>,
 }
 
 impl BundleList {

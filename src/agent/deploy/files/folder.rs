@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_host::system::files::privacy::SiteAccess;
 use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
 
@@ -78,7 +79,9 @@ impl SiteFolder {
         let mut reader = FolderReader {
             top: &top,
             taken,
+            access: SiteAccess::of_graph(&graph),
             tracked: None,
+            private_modes: BTreeMap::new(),
             entries: BTreeMap::new(),
             contents: BTreeMap::new(),
             size: 0,
@@ -104,7 +107,8 @@ impl SiteFolder {
         } else if !reader.entries.contains_key(&graph_name) {
             return Err(refusal(&graph, "git does not track it, and only tracked files are sent: run `git add`"));
         }
-        let (list, mut contents) = (BundleList { graph: graph_name, entries: reader.entries }, reader.contents);
+        let list = BundleList { graph: graph_name, entries: reader.entries, private_modes: reader.private_modes };
+        let mut contents = reader.contents;
         let bytes = serde_json::to_vec(&list).expect("a list has only texts and numbers");
         BundleList::parse(&bytes).map_err(|reason| refusal(path, reason))?;
         let id = BundleId { hash: ContentHash::of(&bytes), size: bytes.len() as u64 };
@@ -126,11 +130,27 @@ impl SiteFolder {
         })
     }
 
+    /// For a version that the mesh stores.
+    ///
+    /// # Errors
+    /// It has a private file.
+    pub fn require_public(self) -> Result<Self, FolderRefusal> {
+        let Some(name) = self.list.private_modes.keys().next() else { return Ok(self) };
+        let reason = "it is more private than the graph file, and every host of the mesh could read it. Put it into a \
+                      secret (`mgmt explain secrets`), or make it as readable as the graph file";
+        Err(refusal(Path::new(name), reason))
+    }
+
     /// The commit in the `source` of a version.
     pub fn commit_of_source(source: &str) -> Option<&str> {
         let (_, word) = source.rsplit_once(' ')?;
         (word.len() >= COMMIT_DIGITS && word.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(word)
     }
+}
+
+/// Whether it is a secret file, or one of Ansible Vault.
+fn is_encrypted(path: &Path, bytes: &[u8]) -> bool {
+    path.extension().is_some_and(|extension| extension == "age") || bytes.starts_with(b"$ANSIBLE_VAULT;")
 }
 
 fn is_skipped(path: &Path) -> bool {
@@ -142,6 +162,8 @@ struct FolderReader<'p> {
     top: &'p Path,
     /// The file or directory that is taken.
     taken: &'p Path,
+    access: SiteAccess,
+    private_modes: BTreeMap<String, u32>,
     /// The files that git tracks, and their directories.
     tracked: Option<BTreeSet<PathBuf>>,
     entries: BTreeMap<String, BundleEntry>,
@@ -208,9 +230,25 @@ impl FolderReader<'_> {
                      (`mgmt explain secrets`)",
                 ));
             }
+            if !is_encrypted(path, &bytes) {
+                self.note_private_modes(path)?;
+            }
             self.add_file(name, bytes, file.mode() & 0o100 != 0);
         } else {
             return Err(refusal(path, "it is a device, pipe or socket: a site has only files, directories and links"));
+        }
+        Ok(())
+    }
+
+    /// Notes the modes that make a file private: its own, and those of its directories.
+    fn note_private_modes(&mut self, file: &Path) -> Result<(), FolderRefusal> {
+        for path in file.ancestors().take_while(|path| *path != self.top && self.access.is_private(path)) {
+            let entry = path.metadata().map_err(|error| refusal(path, error))?;
+            if let Some(name) = path.strip_prefix(self.top).ok().and_then(Path::to_str)
+                && self.access.is_private_mode(path, entry.mode(), entry.is_dir())
+            {
+                self.private_modes.insert(name.to_owned(), entry.mode() & 0o770);
+            }
         }
         Ok(())
     }

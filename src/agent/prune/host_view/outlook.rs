@@ -75,21 +75,27 @@ impl<'a> Outlook<'a> {
     /// What a resource does with the whole file, and its number.
     fn by_owner(&self, file: &Path) -> Option<(FutureContents, usize)> {
         let text = |bytes: Option<Vec<u8>>| bytes.map_or(FutureContents::Unknown, FutureContents::Text);
-        for (top, &number) in file.ancestors().filter_map(|above| self.users.owners.get_key_value(above)) {
+        let mut is_copied = false;
+        for (top, number) in self.users.owners_above(file) {
             let owner = &self.relations[number];
-            let source = owner.copies_from.as_ref().zip(file.strip_prefix(top).ok()).map(|(top, rest)| top.join(rest));
+            let source = owner.copies_from().zip(file.strip_prefix(top).ok()).map(|(top, rest)| top.join(rest));
             let contents = match (&owner.writes, source.filter(|source| source.symlink_metadata().is_ok())) {
                 _ if owner.removes_path() || (top == file && owner.links_to.is_some()) => FutureContents::Gone,
                 (Some(written), _) if top == file => text(written.0.read()),
                 _ if top == file && owner.traits.subject == Subject::File => return None,
                 _ if top == file => FutureContents::Unknown,
                 (_, Some(source)) if !owner.keeps_edited_copies => text(read_edited(&source).ok().flatten()),
-                (_, None) if owner.purges.is_some() && !self.users.users.contains_key(file) => FutureContents::Gone,
-                _ => continue,
+                (_, source) => {
+                    is_copied |= source.is_some();
+                    continue;
+                }
             };
             return Some((contents, number));
         }
-        self.users.generators.get(file).map(|number| (FutureContents::Unknown, *number))
+        match self.users.purge_of(file, self.relations) {
+            Some(number) if !is_copied && !self.users.users.contains_key(file) => Some((FutureContents::Gone, number)),
+            _ => self.users.generators.get(file).map(|number| (FutureContents::Unknown, *number)),
+        }
     }
 
     /// Also returns the numbers of the resources that cause the change.

@@ -12,7 +12,8 @@ use super::references::{managed_lines, paths_in_line};
 /// Vertex numbers by resolved path.
 #[derive(Default)]
 pub(super) struct PathUsers {
-    pub(super) owners: BTreeMap<PathBuf, usize>,
+    /// Only a directory can have several.
+    pub(super) owners: BTreeMap<PathBuf, Vec<usize>>,
     /// Of the files that a resource writes beside the one that it owns, such as the service of a timer.
     pub(super) generators: BTreeMap<PathBuf, usize>,
     pub(super) editors: BTreeMap<PathBuf, Vec<usize>>,
@@ -32,7 +33,7 @@ impl PathUsers {
         let (mut paths, mut real) = (Self::default(), real_paths_of(all));
         for (number, relations) in all.iter().enumerate() {
             let owned = relations.owns.iter().chain(&relations.also_owns);
-            paths.owners.extend(owned.map(|path| (real.of_entry(path), number)));
+            owned.for_each(|path| paths.owners.entry(real.of_entry(path)).or_default().push(number));
             let is_provided = |path: &&PathBuf| relations.provides.contains(&DependencyKey::Path((*path).clone()));
             let generated = relations.also_writes.iter().filter(is_provided);
             paths.generators.extend(generated.map(|path| (real.of_entry(path), number)));
@@ -45,6 +46,21 @@ impl PathUsers {
             paths.add_mentions(number, relations, &mut real);
         }
         paths
+    }
+
+    pub(super) fn owners_of(&self, path: &Path) -> impl Iterator<Item = usize> + use<'_> {
+        self.owners.get(path).into_iter().flatten().copied()
+    }
+
+    /// The owners of a path and of the directories above it, the nearest first.
+    pub(super) fn owners_above<'p>(&self, path: &'p Path) -> impl Iterator<Item = (&'p Path, usize)> {
+        path.ancestors().flat_map(|above| self.owners_of(above).map(move |number| (above, number)))
+    }
+
+    /// The resource whose purge reaches a path. A directory with its own resource ends the purges above it.
+    pub(super) fn purge_of(&self, path: &Path, all: &[ResourceRelations]) -> Option<usize> {
+        let (nearest, _) = self.owners_above(path).next()?;
+        self.owners_of(nearest).find(|number| all[*number].purges.is_some())
     }
 
     fn add_uses(&mut self, number: usize, relations: &ResourceRelations, real: &mut RealPaths) {

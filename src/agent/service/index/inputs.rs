@@ -48,7 +48,7 @@ impl LateInputs {
             }
         }
         if vertex.gates.declared().next().is_some() {
-            let read = paths_of(&relations.wants).chain(&relations.uses).chain(&relations.copies_from);
+            let read = paths_of(&relations.wants).chain(&relations.uses).chain(relations.copies_from());
             self.sources.insert(vertex.id.clone(), read.cloned().collect());
         }
     }

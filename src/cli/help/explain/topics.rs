@@ -107,7 +107,7 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
     ),
     key_doc(
         "removals",
-        "20 for mgmt agent",
+        "20; outside mgmt agent, only for files",
         "Removal limit: how many undeclared files, packages or group members one repair, such as a purge, may remove. \
          Larger removals are held until you confirm them. `.inf` is unlimited.",
     ),

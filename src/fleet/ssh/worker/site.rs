@@ -139,11 +139,15 @@ fn unpack(
     fs::create_dir(new)?;
     for (name, entry) in &list.entries {
         let (before, path) = (old.join(name), new.join(name));
+        let private_mode = list.private_modes.get(name).map(|mode| mode & 0o770);
         match entry {
-            BundleEntry::Directory => fs::create_dir(path)?,
+            BundleEntry::Directory => {
+                fs::create_dir(&path)?;
+                fs::set_permissions(path, Permissions::from_mode(private_mode.unwrap_or(0o755) | 0o700))?;
+            }
             BundleEntry::Link(target) => std::os::unix::fs::symlink(target, path)?,
             BundleEntry::File { hash, executable, .. } => {
-                let mode = if *executable { 0o755 } else { 0o644 };
+                let mode = private_mode.unwrap_or(if *executable { 0o755 } else { 0o644 });
                 let is_alike = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o7777 == mode;
                 let is_same = before.symlink_metadata().is_ok_and(is_alike)
                     && fs::read(&before).is_ok_and(|bytes| ContentHash::of(bytes) == *hash);

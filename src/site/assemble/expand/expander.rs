@@ -9,6 +9,7 @@ use mgmt_base::diagnostic::{
     GraphProblem, GraphProblems, Printable, ProblemSource, Severity, SourceLocation, suggest_word,
 };
 use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_host::system::files::privacy::SiteAccess;
 use mgmt_host::system::paths::normalize_path;
 
 use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ListStep, ModuleCaller, ModuleEdge};
@@ -42,6 +43,7 @@ pub(super) struct ExpansionInput<'a> {
     pub(super) host: &'a HostInputs,
     pub(super) memory: &'a ExpansionMemory,
     pub(super) secrets: &'a OpenedSecrets,
+    pub(super) access: &'a SiteAccess,
 }
 
 /// What happens to the errors of an evaluation.

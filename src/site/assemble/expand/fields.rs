@@ -2,11 +2,13 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{Printable, closest_word};
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::ParamType;
+use mgmt_resources::privacy::WrittenSecrets;
 use mgmt_resources::traits::{Identity, Subject};
 
 use super::evaluate::{all_of, has_expressions};
@@ -15,7 +17,7 @@ use super::output::used_values::ValueSources;
 use super::output::{ExpandedItem, ItemSection};
 use crate::assemble::convert;
 use crate::document::{YamlNode, YamlPair, YamlValue};
-use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
+use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, RenderedTemplate, Unavailable, ValueScope};
 use crate::site_files::list_directory;
 
 /// What a declaration has made last, by name.
@@ -68,8 +70,10 @@ impl Expander<'_> {
         let filled = self.fill_fields(item, node, scope);
         let result = filled.and(self.fill_template(item, node, scope, last)).and(self.mark_sensitive(item, scope));
         named?;
-        if result.is_ok() && item.note.has_only_known_secrets {
-            item.sources = Some(Arc::new(self.value_sources(item, node, scope)));
+        if result.is_ok() && item.get("sensitive").is_some() {
+            let sources = self.value_sources(item, node, scope);
+            item.note.secrets = self.written_secrets(item, &sources);
+            item.sources = item.note.has_only_known_secrets.then(|| Arc::new(sources));
         }
         match result {
             Ok(()) => {}
@@ -93,13 +97,35 @@ impl Expander<'_> {
         let mut names = BTreeSet::from_iter(self.names_in(node));
         if let Some(rendered) = &item.rendered {
             names.extend(rendered.names().map(str::to_owned));
-            sources.written += &self.input.templates.text_of(rendered);
+            if self.private_template(rendered).is_none() {
+                sources.written += &self.input.templates.text_of(rendered);
+            }
         }
         for name in names {
             let datum = scope.variable(&name).or_else(|| scope.peek(&name)?.ok());
             sources.values.extend(datum.map(|datum| (format!("{}{name}", item.module.prefix), datum)));
         }
         sources
+    }
+
+    /// The secrets that an item writes into its file.
+    fn written_secrets(&self, item: &ExpandedItem, sources: &ValueSources) -> Option<WrittenSecrets> {
+        let fields = item.section.traits().content_fields.iter().filter_map(|key| item.get(key));
+        let fields: Vec<_> = fields.filter(|datum| datum.totals().marks.has(Marks::HIDDEN)).collect();
+        if fields.is_empty() || item.get("state").and_then(Datum::text).is_some_and(|state| state == "absent") {
+            return None;
+        }
+        let contents: Vec<_> = fields.into_iter().flat_map(Datum::as_list).filter_map(Datum::text).collect();
+        let values = sources.flatten().values.into_iter().filter(|value| value.is_secret).map(|value| value.text);
+        let files = self.input.host.files.private_texts();
+        let texts = values.chain(files.iter().map(|text| text.to_string()));
+        let is_written = |text: &String| !text.is_empty() && contents.iter().any(|content| content.contains(text));
+        Some(WrittenSecrets::new(texts.filter(is_written).collect::<BTreeSet<_>>()))
+    }
+
+    /// The first file of a template that is more private than the graph.
+    fn private_template(&self, rendered: &RenderedTemplate) -> Option<PathBuf> {
+        rendered.templates().map(|version| PathBuf::from(&*version.0)).find(|path| self.input.access.is_private(path))
     }
 
     /// Fills in a resource that is not made on this host, as far as needed to check it and to drop edges to it.
@@ -306,6 +332,14 @@ impl Expander<'_> {
         self.warn_of_template(named.place, &rendered);
         let mut content = rendered.text.clone();
         (content.place, content.is_quoted) = (named.place, true);
+        if let Some(private) = self.private_template(&rendered) {
+            if item.is_export() {
+                let message =
+                    format!("{} is private, and every host of the mesh could read it", self.shown_path(&private));
+                return Err(self.mistake(named.place, message, "make the template as readable as the graph file"));
+            }
+            content = content.marked(Marks::PRIVATE);
+        }
         item.set(field, content);
         item.rendered = Some(rendered);
         Ok(())
@@ -357,5 +391,6 @@ fn keep_last_version(item: &mut ExpandedItem, last: Option<&ExpandedItem>) {
     item.fields.retain(is_edge);
     item.fields.extend(last.fields.iter().filter(|field| !is_edge(field)).cloned());
     item.rendered.clone_from(&last.rendered);
+    item.note.secrets.clone_from(&last.note.secrets);
     item.is_kept = true;
 }

@@ -1,11 +1,13 @@
 //! Lets several resources describe one thing of the host. Each gets the parameters that only the others have. If they
 //! are equal then, they become one vertex; if not, they contradict each other, which is reported there.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::output::ExpandedItem;
 use crate::jinja::{DataEntry, Datum};
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::traits::{Identity, Subject};
 
 /// Keys that each resource keeps for itself.
@@ -30,6 +32,37 @@ pub(super) fn objects(item: &ExpandedItem) -> impl Iterator<Item = (&'static str
     item.get("names").or(item.get("name")).map_or(&[][..], Datum::as_list).iter().filter_map(|name| object(item, name))
 }
 
+/// The directory whose members an item copies.
+fn tree_source(item: &ExpandedItem) -> Option<PathBuf> {
+    let is_tree = item.section.is_about(Subject::File) && item.has_flag("recurse") && !item.has_flag("symlink");
+    let source = item.get("source")?.text()?;
+    is_tree.then(|| normalize_path(&item.module.directory.join(&*source)))
+}
+
+/// Several trees may fill one directory, which may also have a resource of its own. A tree that is named after such a
+/// path gets its source into its name. The path stays as the name of its group, so edges to the path reach them all.
+pub(super) fn name_shared_trees(items: &mut [Arc<ExpandedItem>], site: &Path) {
+    let trees = items.iter().filter(|item| item.is_local_resource() && tree_source(item).is_some());
+    let mut sources: HashMap<_, HashSet<_>> = trees.filter_map(|item| Some((item.path()?, HashSet::new()))).collect();
+    if sources.is_empty() {
+        return;
+    }
+    for item in items.iter().filter(|item| item.is_local_resource() && item.section.is_about(Subject::File)) {
+        item.path().and_then(|path| sources.get_mut(&path)).map(|sources| sources.insert(tree_source(item)));
+    }
+    for item in items.iter_mut().filter(|item| item.is_local_resource() && item.get("names").is_none()) {
+        let Some((source, name)) = tree_source(item).zip(item.get("name").cloned()) else { continue };
+        let is_shared = item.path().is_some_and(|path| sources[&path].len() > 1);
+        if is_shared && item.get("path").is_none_or(|path| path.has_same_text(&name)) {
+            let source = source.strip_prefix(site).unwrap_or(&source).display();
+            let own_name = name.with_text(&format!("{} from {source}", name.text().unwrap_or_default()));
+            let item = Arc::make_mut(item);
+            item.set("names", Datum::list(vec![own_name], name.place));
+            item.set("path", name);
+        }
+    }
+}
+
 fn is_mergeable(item: &ExpandedItem) -> bool {
     item.section.traits().is_merged && item.is_local_resource() && item.note.waits_for.is_none()
 }
@@ -37,7 +70,7 @@ fn is_mergeable(item: &ExpandedItem) -> bool {
 pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
     let mut groups = duplicates(items);
     if groups.iter().flatten().any(|number| items[*number].get("names").is_some()) {
-        let shared: std::collections::HashSet<_> = groups.iter().flatten().copied().collect();
+        let shared: HashSet<_> = groups.iter().flatten().copied().collect();
         let parts = |(number, item): (usize, &Arc<ExpandedItem>)| {
             if shared.contains(&number) { one_for_each_name(item) } else { vec![Arc::clone(item)] }
         };
@@ -51,12 +84,14 @@ pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
         let is_from_outside = group.iter().any(|item| item.note.is_from_outside);
         let has_only_known_secrets = group.iter().any(|item| item.note.has_only_known_secrets)
             && group.iter().all(|item| item.note.has_only_known_secrets || !item.has_flag("sensitive"));
+        let secrets = group.iter().find_map(|item| item.note.secrets.clone());
         for number in numbers {
             let item = Arc::make_mut(&mut items[number]);
             // One that gets nothing from the others stays local, and wins if they contradict it.
             let gains = |field: &DataEntry| item.get(field.name()).is_none_or(|own| !own.has_same_text(&field.datum));
             item.note.is_from_outside |= is_from_outside && fields.iter().any(gains);
             item.note.has_only_known_secrets = has_only_known_secrets;
+            item.note.secrets.clone_from(&secrets);
             fields.iter().for_each(|field| item.set(field.name(), field.datum.clone()));
         }
     }
@@ -66,7 +101,7 @@ pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
 fn duplicates(items: &[Arc<ExpandedItem>]) -> Vec<Vec<usize>> {
     let mut numbers = HashMap::<_, Vec<_>>::new();
     for (number, item) in items.iter().enumerate().filter(|(_, item)| is_mergeable(item)) {
-        objects(item).for_each(|object| numbers.entry(object).or_default().push(number));
+        objects(item).for_each(|object| numbers.entry((object, tree_source(item))).or_default().push(number));
     }
     let mut groups: Vec<_> = numbers.into_values().filter(|numbers| numbers.len() > 1).collect();
     groups.sort_unstable();
@@ -101,7 +136,7 @@ fn merged_fields(group: &[&ExpandedItem]) -> Option<Vec<DataEntry>> {
         merged.extend(USER_LISTS.into_iter().filter_map(|list| merged_list(group, list)).flatten());
     }
     let is_list_key = |key: &str| USER_LISTS.iter().any(|(list, flag, _)| key == *list || key == *flag);
-    let mut seen = std::collections::HashSet::new();
+    let mut seen = HashSet::new();
     for field in group.iter().flat_map(|item| &item.fields).filter(|field| !field.datum.is_nothing()) {
         let key = field.name();
         if OWN_KEYS.contains(&key) || is_list_key(key) || !seen.insert(key) {
@@ -128,7 +163,7 @@ fn merged_list(group: &[&ExpandedItem], (list, flag, means_complete): (&str, &st
     );
     let lacks_some = |item: &&ExpandedItem| {
         let own = members(item);
-        own.iter().map(Datum::text).collect::<std::collections::HashSet<_>>().len() < all.len()
+        own.iter().map(Datum::text).collect::<HashSet<_>>().len() < all.len()
     };
     if with_list().any(|item| is_complete(item) && lacks_some(item)) {
         return None;

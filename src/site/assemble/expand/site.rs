@@ -7,17 +7,18 @@ pub(super) mod sensitive_lines;
 pub(super) mod unread_files;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::files::is_world_readable;
+use mgmt_host::system::files::privacy::SiteAccess;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::{HostServices, Machine};
 
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
-use super::merge::complete_duplicates;
+use super::merge::{complete_duplicates, name_shared_trees};
 use super::module_order::{item_origin, order_modules};
 use super::output::{Expansion, ExpansionMemory, HostInputs};
 use super::trail::{ExpansionTrail, NodeText, PassKind, TrailWalk};
@@ -59,6 +60,7 @@ pub struct GraphSite {
     secrets: Arc<OpenedSecrets>,
     memory: Arc<ExpansionMemory>,
     host_inputs: Option<HostInputs>,
+    access: OnceLock<Arc<SiteAccess>>,
     /// Set by the first expansion of a file in another language.
     foreign: Option<ForeignFile>,
 }
@@ -116,6 +118,7 @@ impl GraphSite {
             files,
             memory: Arc::default(),
             host_inputs: None,
+            access: OnceLock::new(),
             foreign: None,
         }
     }
@@ -151,6 +154,12 @@ impl GraphSite {
     /// The absolute path at which it starts; `None` for a text.
     pub fn path(&self) -> Option<&Path> {
         if let SiteRoot::File(path) | SiteRoot::Directory(path, _) = &self.root { Some(path) } else { None }
+    }
+
+    /// Tells which of its sources are private.
+    pub(in crate::assemble) fn access(&self, options: &AssembleOptions) -> &Arc<SiteAccess> {
+        let read = || self.path().map_or_else(|| SiteAccess::public(&options.directory), SiteAccess::of_graph);
+        self.access.get_or_init(|| Arc::new(read()))
     }
 
     /// Whether it starts at this absolute path.
@@ -272,10 +281,10 @@ impl GraphSite {
     /// The warning for such a file with secrets that all users can read. mgmt changes no file of its user.
     fn exposed_secrets(&self, expansion: &Expansion) -> Option<GraphProblem> {
         let SiteRoot::File(path) = &self.root else { return None };
-        let is_public = || path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0);
         let warning =
             || GraphProblem::warning(None, "", "has sensitive values in clear text, and all users can read it");
-        (!expansion.secret_places.is_empty() && is_public()).then(|| warning().hint("chmod 600 it".to_owned()))
+        (!expansion.secret_places.is_empty() && is_world_readable(path))
+            .then(|| warning().hint("chmod 600 it".to_owned()))
     }
 
     /// Only the first expansion of these files has a dry run. This makes the next one find the same mistakes.
@@ -290,7 +299,17 @@ impl GraphSite {
         kinds: KindTable<'a>,
     ) -> ExpansionInput<'a> {
         let Self { files, templates, memory, secrets, .. } = self;
-        ExpansionInput { options, kinds, known_exports, files, templates, host, memory, secrets }
+        ExpansionInput {
+            options,
+            kinds,
+            known_exports,
+            files,
+            templates,
+            host,
+            memory,
+            secrets,
+            access: self.access(options),
+        }
     }
 
     fn expand_files(
@@ -308,6 +327,7 @@ impl GraphSite {
         self.trail = (self.keeps_results && has_second_format).then_some(walk.trail);
         pass.result.gaps.unused_modules.retain(|prefix| !pass.used_modules.contains_key(prefix));
         if !is_stopped && (has_second_format || self.directory().is_some()) {
+            name_shared_trees(&mut pass.items, &options.directory);
             let wrong_references = order_modules(&mut pass);
             problems.extend(wrong_references);
             if options.is_partial() {
@@ -318,7 +338,7 @@ impl GraphSite {
                 let resources = item_origin(item).resources.into_iter();
                 pass.result.value_sources.extend(resources.filter_map(|id| Some((id, item.sources.clone()?))));
             }
-            problems.extend(exposed_secrets(&pass.items, options.site.other_host.is_none()));
+            problems.extend(exposed_secrets(&pass.items));
             problems.extend(find_typos(&pass, options, machine));
             let document = write_document(&pass.items, &mut pass.result);
             pass.result.documents.push(Arc::new(document));

@@ -35,7 +35,7 @@ struct GateNeeds<'a> {
     users: Vec<String>,
     groups: Vec<String>,
     disturbed_by: Disturbance,
-    purges: bool,
+    reports_removals: bool,
     removals_max: Option<u32>,
 }
 
@@ -45,7 +45,7 @@ impl<'a> GateNeeds<'a> {
         let parents = relations.written_paths().map(|path| split_path(path).0);
         let mut directories: Vec<_> = parents.chain(relations.writes_into.iter().map(PathBuf::as_path)).collect();
         // A purge would take a source without its disk for an empty one.
-        directories.extend(relations.copies_from.as_deref().filter(|_| relations.purges.is_some()));
+        directories.extend(relations.copies_from().map(PathBuf::as_path).filter(|_| relations.purges.is_some()));
         directories.dedup();
         let own = relations.mount_exemption.as_deref().cloned().unwrap_or_default();
         let (mut users, mut groups) = (Vec::new(), Vec::new());
@@ -65,7 +65,7 @@ impl<'a> GateNeeds<'a> {
             tool_paths: &relations.tool_paths,
             runs_commands: relations.traits.runs_commands,
             disturbed_by: vertex.resource.traits().disturbed_by,
-            purges: relations.purges.is_some() || relations.traits.reports_removals,
+            reports_removals: relations.traits.reports_removals || relations.purges.is_some(),
             removals_max: vertex.meta.removals,
         }
     }
@@ -101,7 +101,11 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
         gate(is_disturbed, ShutdownGate { host: host(), disturbed_by }, Mutant::ShutdownIgnored),
         gate(writes, OpenWriterGate(host()), Mutant::OpenWriterIgnored),
         host().safety.site_sources.get().filter(|_| writes).cloned(),
-        gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }, Mutant::RemovalLimitIgnored),
+        gate(
+            writes || needs.reports_removals,
+            RemovalGate { host: host(), limit: needs.removals_max },
+            Mutant::RemovalLimitIgnored,
+        ),
         (needs.runs_commands && !is_root()).then(|| Arc::new(rights()) as Arc<dyn Gate>),
         host().safety.creation_probe.get().cloned(),
     ];

@@ -15,7 +15,8 @@ struct Outline<'a>(&'a DeclaredResource<'a>, &'a BuiltResource);
 impl Hash for Outline<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self(declared, BuiltResource { relations, .. }) = self;
-        (&declared.id, &declared.exported_name, declared.meta.sensitive).hash(state);
+        (&declared.id, &declared.exported_name, declared.meta.sensitive, declared.privacy.secrets.is_some())
+            .hash(state);
         relations.hash_without_contents(state);
         // An own thing that leaves the graph may have to be pruned. A collected one never is.
         for object in relations.objects.0.iter().flatten().filter(|_| declared.exported_name.is_none()) {

@@ -26,7 +26,7 @@ impl SensitiveFiles {
     /// Makes a resource sensitive if it edits, replaces or removes one of the files. Returns whether `meta` has changed.
     pub fn mark(&mut self, meta: &mut Meta, relations: &ResourceRelations) -> bool {
         let replaces = relations.writes.is_some()
-            || relations.copies_from.is_some()
+            || relations.copied_tree.is_some()
             || relations.links_to.is_some()
             || relations.removes_path();
         let path = match (&relations.edited_file, &relations.owns) {

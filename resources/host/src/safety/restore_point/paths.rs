@@ -150,7 +150,7 @@ impl PathRestorer {
             if self.kept.borrow().range(path.to_owned()..).next().is_some_and(|kept| kept.starts_with(path)) {
                 let place = self.store.place_of(path, self.micros)?;
                 if !place.exists() {
-                    copy_entry((parent, name), (CWD, &place), 0)?;
+                    copy_entry((parent, name), (CWD, &place))?;
                 }
             }
             fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?;
@@ -211,7 +211,7 @@ impl PathRestorer {
             writer.find_name();
             return Err(io::Error::other(writer.to_string()));
         }
-        copy_entry((directory, name), (CWD, place), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;
+        copy_entry((directory, name), (CWD, place))?.map_or(Ok(()), |copy| copy.sync_all())?;
         place.parent().map_or(Ok(()), sync_directory)?;
         if FileStamp::of(&file) == stamp {
             return Ok(());

@@ -21,12 +21,16 @@ use rustix::fs::{self, AtFlags, CWD, FileType, Stat, linkat, statat};
 
 use super::copy::{copy_entry, copy_link_back};
 use super::prune::PARTIAL_ENDING;
+use super::room::{BackupMethod, NoBackup};
 use super::{KeptVersion, PATH_LINK, UndoStore, VERSION_BYTES_MIN, remove_stored};
+use crate::safety::file_records::FileRecords;
 use crate::system::checksum::short_digest;
 use crate::system::files::fsync::{FsyncBatcher, SINGLE_SYNCS_MAX};
-use crate::system::files::{create_private_directories, if_present, in_place, sync_directory};
+use crate::system::files::{FileStamp, create_private_directories, if_present, in_place, sync_directory};
 use crate::system::paths::resolver::ResolvedEntry;
 
+/// Why the files of a resource with `sensitive: true` cannot be restored.
+pub const SENSITIVE_REFUSAL: &str = "sensitive contents are never kept";
 /// A longer name leaves no room for the times. Its versions have an empty name, and a folder of their own.
 const KEPT_NAME_BYTES_MAX: usize = 215;
 
@@ -34,6 +38,8 @@ const KEPT_NAME_BYTES_MAX: usize = 215;
 #[derive(Debug)]
 pub struct UndoChange<'a> {
     store: Option<&'a UndoStore>,
+    /// Without them, no file counts as written by mgmt.
+    records: Option<&'a FileRecords>,
     pub(in crate::safety) micros: u128,
     repairs_drift: bool,
     files: AtomicU64,
@@ -53,7 +59,7 @@ struct NewVersion {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum VersionForm {
-    /// A directory or a symbolic link, which has no contents to sync.
+    /// A directory, a symbolic link, or a file beyond the limits on copies. Nothing is left to sync.
     Complete,
     /// A hard link to the old file. A copy takes its place.
     Link,
@@ -63,38 +69,55 @@ enum VersionForm {
 
 impl NewVersion {
     fn partial(&self) -> PathBuf {
-        self.stored.with_file_name(short_digest(self.stored.as_os_str().as_bytes())).with_extension(PARTIAL_ENDING)
+        partial_path(&self.stored)
     }
+}
+
+/// Where the copy for a version is until it is synced.
+pub(super) fn partial_path(stored: &Path) -> PathBuf {
+    stored.with_file_name(short_digest(stored.as_os_str().as_bytes())).with_extension(PARTIAL_ENDING)
 }
 
 impl<'a> UndoChange<'a> {
     /// Begins a change. Without a store it keeps nothing.
     pub fn begin(store: Option<&'a UndoStore>) -> Self {
         let micros = Clock::wall().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros());
-        let (files, bytes) = (0.into(), 0.into());
-        Self { store, micros, repairs_drift: false, files, bytes, room: u64::MAX, unsynced: Mutex::default() }
+        Self {
+            store,
+            records: None,
+            micros,
+            repairs_drift: false,
+            files: 0.into(),
+            bytes: 0.into(),
+            room: u64::MAX,
+            unsynced: Mutex::default(),
+        }
     }
 
     /// Begins a repair with this cause.
-    pub(in crate::safety) fn for_repair(store: Option<&'a UndoStore>, cause: Cause) -> Self {
-        Self { repairs_drift: matches!(cause, Cause::Drift | Cause::Poll), ..Self::begin(store) }
+    pub(in crate::safety) fn for_repair(store: Option<&'a UndoStore>, records: &'a FileRecords, cause: Cause) -> Self {
+        Self {
+            records: Some(records),
+            repairs_drift: matches!(cause, Cause::Drift | Cause::Poll),
+            ..Self::begin(store)
+        }
     }
 
     /// Begins another attempt at the same repair.
     pub(in crate::safety) fn again(&self) -> Self {
-        Self { repairs_drift: self.repairs_drift, ..Self::begin(self.store) }
+        Self { records: self.records, repairs_drift: self.repairs_drift, ..Self::begin(self.store) }
     }
 
     /// A change that is only asked what it would keep.
-    pub fn preview(store: Option<&'a UndoStore>) -> Self {
+    pub(in crate::safety) fn preview(store: Option<&'a UndoStore>) -> Self {
         Self { room: store.map_or(0, |store| store.room().unwrap_or(0)), ..Self::begin(store) }
     }
 
-    /// Counts a file of this size. Returns why it cannot be kept, as a fragment, or `None` if it can.
-    pub fn refusal(&self, size: u64) -> Option<&'static str> {
-        let Some(limits) = self.store.map(UndoStore::limits) else { return Some("sensitive contents are never kept") };
-        if limits.versions == 0 {
-            return Some("undo is disabled");
+    /// Counts a copy of this size. Returns the limit that it exceeds, as a fragment, or `None` if it fits.
+    pub(in crate::safety) fn exceeded_limit(&self, size: u64) -> Option<&'static str> {
+        let Some(limits) = self.store.map(UndoStore::limits) else { return Some(SENSITIVE_REFUSAL) };
+        if limits.is_disabled() {
+            return Some(NoBackup::Disabled.text());
         } else if size > limits.file_size {
             return Some("the old version is too large to keep");
         }
@@ -106,19 +129,21 @@ impl<'a> UndoChange<'a> {
         (bytes > self.room).then_some("the disk has no room to keep the old version")
     }
 
-    /// Keeps the entry `name` of `directory`, whose full path is `path`, and then calls `replace`.
+    /// Keeps the entry `name` of `directory`, whose full path is `path`, and then calls `replace`. If the entry cannot be
+    /// kept, `on_loss` gets the cause, and decides whether it is replaced nevertheless.
     ///
     /// # Errors
-    /// Those of `replace`.
+    /// Those of `on_loss` and `replace`.
     pub fn replacing<E>(
         &self,
-        directory: BorrowedFd<'_>,
-        name: &Path,
+        (directory, name): (BorrowedFd<'_>, &Path),
         path: &Path,
+        on_loss: impl FnOnce(&io::Error) -> Result<(), E>,
         replace: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
         let Some(store) = self.store else { return replace() };
-        let kept = self.keep(store, (directory, name), path, true);
+        let kept = if_present(self.keep(store, (directory, name), path, BackupMethod::Link)).map(Option::flatten);
+        kept.as_ref().err().map_or(Ok(()), on_loss)?;
         let result = replace();
         match kept {
             Ok(None) => {}
@@ -130,15 +155,13 @@ impl<'a> UndoChange<'a> {
         result
     }
 
-    /// Keeps a file that another program is about to change, perhaps in place.
-    pub(in crate::safety) fn keep_copy(&self, path: &Path) {
-        let Some(store) = self.store else { return };
-        let entry = ResolvedEntry::of(path).map_err(io::Error::from);
-        match if_present(entry.and_then(|entry| self.keep(store, (entry.directory(), entry.name()), path, false))) {
-            Ok(Some(Some(version))) => self.add(store, version),
-            Err(error) => self.report(Err(error)),
-            _ => {}
-        }
+    /// Keeps a file that is about to be changed, perhaps in place.
+    pub(in crate::safety) fn keep_copy(&self, path: &Path) -> io::Result<()> {
+        let Some(store) = self.store else { return Ok(()) };
+        let keep = |entry: ResolvedEntry| self.keep(store, (entry.directory(), entry.name()), path, BackupMethod::Copy);
+        let kept = if_present(ResolvedEntry::of(path).map_err(io::Error::from).and_then(keep))?;
+        kept.flatten().into_iter().for_each(|version| self.add(store, version));
+        Ok(())
     }
 
     fn keep(
@@ -146,38 +169,43 @@ impl<'a> UndoChange<'a> {
         store: &UndoStore,
         (directory, name): (BorrowedFd<'_>, &Path),
         path: &Path,
-        may_link: bool,
+        method: BackupMethod,
     ) -> io::Result<Option<NewVersion>> {
-        let Some(stat) = if_present(statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into))? else {
-            return Ok(None);
-        };
+        let stat = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
         let file_type = FileType::from_raw_mode(stat.st_mode);
         let size = match file_type {
             FileType::RegularFile | FileType::Symlink => stat.st_size.unsigned_abs(),
             FileType::Directory => 0,
             _ => return Ok(None),
         };
-        if store.is_secret(path) || self.refusal(size).is_some() {
+        let is_own = || self.records.is_some_and(|records| records.is_written(path, FileStamp::from(&stat)));
+        if store.is_secret(path) || store.limits().is_disabled() || (!store.keeps_own(size) && is_own()) {
             return Ok(None);
         }
         let (origin, kept_name) = self.version_name(path, &stat);
         let folder = store.directory.join(short_digest(origin.as_os_str().as_bytes()));
-        let (stored, is_file) = (folder.join(kept_name), file_type == FileType::RegularFile);
-        let with_reserve = |write: &dyn Fn() -> io::Result<bool>| match write() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && store.use_reserve(size)? => write(),
+        let stored = folder.join(kept_name);
+        let is_file = file_type == FileType::RegularFile;
+        let with_reserve = |bytes, write: &dyn Fn() -> io::Result<bool>| match write() {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && store.use_reserve(bytes)? => write(),
             result => result,
         };
+        let create_folder = || with_reserve(0, &|| create_folder(&folder, origin));
+        if self.exceeded_limit(size).is_some() {
+            create_folder()?;
+            store.keep_whole((directory, name), &stored, method)?;
+            return Ok(Some(NewVersion { stored, form: VersionForm::Complete, original: stat }));
+        }
         // A file with another name could still be changed through that.
-        let link = || may_link && stat.st_nlink == 1 && linkat(directory, name, CWD, &stored, AtFlags::empty()).is_ok();
-        if link() || (with_reserve(&|| create_folder(&folder, origin))? && link()) {
+        let may_link = method == BackupMethod::Link && stat.st_nlink == 1;
+        let link = || may_link && linkat(directory, name, CWD, &stored, AtFlags::empty()).is_ok();
+        if link() || (create_folder()? && link()) {
             let form = if is_file { VersionForm::Link } else { VersionForm::Complete };
             return Ok(Some(NewVersion { stored, form, original: stat }));
         }
         let form = if is_file { VersionForm::Copy } else { VersionForm::Complete };
         let version = NewVersion { stored, form, original: stat };
-        with_reserve(&|| {
-            copy_entry((directory, name), (CWD, &version.partial()), store.limits().file_size).map(|_| true)
-        })?;
+        with_reserve(size, &|| copy_entry((directory, name), (CWD, &version.partial())).map(|_| true))?;
         if !is_file {
             std::fs::rename(version.partial(), &version.stored)?;
         }
@@ -199,7 +227,7 @@ impl<'a> UndoChange<'a> {
         // While a link keeps the old file alive, programs that watch it do not learn of its replacement, and one that
         // has it open writes into the version. Still, without room for a copy, the link is better than nothing.
         if version.form == VersionForm::Link
-            && let Err(error) = copy_entry((CWD, &version.stored), (CWD, &version.partial()), store.limits().file_size)
+            && let Err(error) = copy_entry((CWD, &version.stored), (CWD, &version.partial()))
         {
             return tracing::warn!("{:?} stays a link to the replaced file: cannot copy it: {error}", version.stored);
         }
@@ -235,7 +263,7 @@ impl<'a> UndoChange<'a> {
     }
 
     /// Logs the first failure in a row.
-    fn report(&self, result: io::Result<()>) {
+    pub(in crate::safety) fn report(&self, result: io::Result<()>) {
         if let Some(store) = self.store
             && !store.is_failing.swap(result.is_err(), Ordering::Relaxed)
             && let Err(error) = result
@@ -304,8 +332,9 @@ impl KeptVersion {
     /// Its directory is missing or behind an untrusted link, a directory with members is in the way, or the disk
     /// fails.
     pub fn restore(&self, change: &UndoChange<'_>) -> io::Result<()> {
-        let result =
-            self.put_back(None, |directory, name, replace| change.replacing(directory, name, &self.path, replace));
+        let result = self.put_back(None, |directory, name, replace| {
+            change.replacing((directory, name), &self.path, |_| Ok(()), replace)
+        });
         change.finish();
         result
     }
@@ -318,7 +347,7 @@ impl KeptVersion {
         if !self.can_overwrite() {
             return self.restore(change);
         }
-        change.keep_copy(&self.path);
+        change.keep_copy(&self.path).unwrap_or_else(|error| change.report(Err(error)));
         change.finish();
         self.overwrite()
     }
@@ -363,7 +392,7 @@ impl KeptVersion {
         {
             true => None,
             false if self.stored.is_symlink() => copy_link_back(&self.stored, directory, &temporary).map(|()| None)?,
-            false => copy_entry((CWD, &self.stored), (directory, &temporary), u64::MAX)?,
+            false => copy_entry((CWD, &self.stored), (directory, &temporary))?,
         };
         let removal = |is_directory| if is_directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         let replace = || {

@@ -21,11 +21,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 type NamedEntry<'a> = (BorrowedFd<'a>, &'a Path);
 
 /// Creates `to`, and returns it open if it is a file or directory. Follows no link at either name.
-pub(in crate::safety) fn copy_entry(
-    from: NamedEntry<'_>,
-    to: NamedEntry<'_>,
-    bytes_max: u64,
-) -> io::Result<Option<File>> {
+pub(in crate::safety) fn copy_entry(from: NamedEntry<'_>, to: NamedEntry<'_>) -> io::Result<Option<File>> {
     let stat = fs::statat(from.0, from.1, AtFlags::SYMLINK_NOFOLLOW)?;
     if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
         fs::symlinkat(fs::readlinkat(from.0, from.1, Vec::new())?, to.0, to.1)?;
@@ -35,7 +31,7 @@ pub(in crate::safety) fn copy_entry(
     } else if is_node(stat.st_mode) {
         return copy_node(from, to, &stat).map(|()| None);
     }
-    copy_open_entry(&open(from, OFlags::RDONLY)?, to, bytes_max).map(Some)
+    copy_open_entry(&open(from, OFlags::RDONLY)?, to).map(Some)
 }
 
 fn open((directory, name): NamedEntry<'_>, flags: OFlags) -> io::Result<File> {
@@ -44,7 +40,7 @@ fn open((directory, name): NamedEntry<'_>, flags: OFlags) -> io::Result<File> {
 }
 
 /// Like [`copy_entry`], for a file or directory that is open for reading.
-pub(super) fn copy_open_entry(original: &File, to: NamedEntry<'_>, bytes_max: u64) -> io::Result<File> {
+pub(super) fn copy_open_entry(original: &File, to: NamedEntry<'_>) -> io::Result<File> {
     let metadata = original.metadata()?;
     if metadata.is_dir() {
         fs::mkdirat(to.0, to.1, Mode::RWXU)?;
@@ -53,8 +49,8 @@ pub(super) fn copy_open_entry(original: &File, to: NamedEntry<'_>, bytes_max: u6
     }
     let mut copy = open(to, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
     let contents = match metadata.blocks() * 512 < metadata.len() {
-        true => copy_with_holes(original, &mut copy, metadata.len().min(bytes_max)),
-        false => io::copy(&mut original.take(bytes_max), &mut copy).map(drop),
+        true => copy_with_holes(original, &mut copy, metadata.len()),
+        false => io::copy(&mut &*original, &mut copy).map(drop),
     };
     let result = contents.and_then(|()| copy_attributes(original, &metadata, &copy));
     if result.is_err() {
@@ -70,7 +66,7 @@ pub(super) fn copy_open_entry(original: &File, to: NamedEntry<'_>, bytes_max: u6
 pub(super) fn copy_link_back(stored: &Path, directory: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     let is_private = |stat: fs::Stat| is_trusted(stat.st_uid) && stat.st_mode & 0o022 == 0;
     if is_private(fs::fstat(directory)?) {
-        return copy_entry((fs::CWD, stored), (directory, name), 0).map(drop);
+        return copy_entry((fs::CWD, stored), (directory, name)).map(drop);
     }
     let staging = name.with_extension("link");
     fs::mkdirat(directory, &staging, Mode::RWXU)?;
@@ -80,7 +76,7 @@ pub(super) fn copy_link_back(stored: &Path, directory: BorrowedFd<'_>, name: &Pa
         if !is_private(fs::fstat(&private)?) {
             return Err(io::Error::other("another program has replaced a temporary directory"));
         }
-        copy_entry((fs::CWD, stored), (private.as_fd(), name), 0)?;
+        copy_entry((fs::CWD, stored), (private.as_fd(), name))?;
         Ok(fs::renameat(&private, name, directory, name)?)
     };
     let result = copy();

@@ -1,17 +1,17 @@
 //! Keeps the undo store within its limits, and leaves room on its disk. The oldest versions go first.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
 
 use super::{KeptVersion, UndoLimits, UndoStore, VERSION_BYTES_MIN, parse_version, remove_stored};
-use crate::system::files::{if_present, paths_in};
+use crate::system::files::{if_present, paths_in, sync_directory};
 
 /// The ending of a copy that is not known to be synced.
 pub(super) const PARTIAL_ENDING: &str = "part";
@@ -50,9 +50,9 @@ impl UndoStore {
         self.prune_while(now, &|| true)
     }
 
-    /// Whether the limits on age and size let this version stay.
+    /// Whether the limit on age lets this version stay.
     pub fn retains(&self, version: &KeptVersion, now: SystemTime) -> bool {
-        version.stored.symlink_metadata().is_ok_and(|file| fits_limits(version, &file, self.limits(), now))
+        version.stored.symlink_metadata().is_ok() && !has_expired(version, self.limits(), now)
     }
 
     /// Like [`UndoStore::prune`], but leaves the rest to the next call once `has_time` is false. A busy disk needs
@@ -62,27 +62,51 @@ impl UndoStore {
     /// The store cannot be read or changed.
     pub fn prune_while(&self, now: SystemTime, has_time: &dyn Fn() -> bool) -> io::Result<()> {
         self.has_grown.store(false, Ordering::Relaxed);
+        self.migrate_displaced()?;
         let (limits, mut folders) = (self.limits(), paths_in(&self.directory)?);
         folders.retain(|folder| folder.is_dir());
         folders.iter().try_for_each(|folder| remove_surplus(folder, limits.versions, has_time))?;
         if !has_time() {
             return Ok(());
         }
-        self.displaced().expire(now, has_time)?;
         let versions = self.versions()?;
-        let (mut total, mut kept) = (0_u64, Vec::new());
+        let mut seen_paths = HashSet::new();
+        let mut total = 0_u64;
+        let mut kept = Vec::new();
         for version in versions.iter().rev().take_while(|_| has_time()) {
             let Some(file) = if_present(version.stored.symlink_metadata())? else { continue };
             let size = file.len().max(VERSION_BYTES_MIN);
-            let fits = fits_limits(version, &file, limits, now);
-            total = total.saturating_add(if fits { size } else { 0 });
-            if fits && total <= limits.size { kept.push((version, size)) } else { version.forget()? }
+            // Either may be the only copy of someone's data.
+            let is_exempt = (file.is_file() && file.len() > limits.file_size) || seen_paths.insert(&version.path);
+            total = total.saturating_add(if is_exempt { 0 } else { size });
+            if has_expired(version, limits, now) || (!is_exempt && total > limits.size) {
+                version.forget()?;
+            } else {
+                kept.push((version, size));
+            }
         }
         if !kept.is_empty() {
             let disk = self.disk_space()?;
             forget_oldest(above_floor(kept, disk.floor), disk.shortage, has_time)?;
         }
         folders.iter().take_while(|_| has_time()).try_for_each(|folder| remove_if_unused(folder, now))
+    }
+
+    /// Format 6 has the files that were added to an archive's directory in a second store.
+    fn migrate_displaced(&self) -> io::Result<()> {
+        let old = Self::at(self.directory.with_file_name("displaced"));
+        if !old.directory.exists() {
+            return Ok(());
+        }
+        for version in old.versions()? {
+            let micros = version.replaced_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+            let place = self.place_of(&version.path, micros)?;
+            // A copy at that place is from the same repair, and no newer.
+            remove_stored(&place)?;
+            std::fs::rename(&version.stored, &place)?;
+        }
+        self.directory.parent().map_or(Ok(()), sync_directory)?;
+        std::fs::remove_dir_all(&old.directory)
     }
 
     /// Frees space for a repair that writes this many bytes into `directory`, and has found its disk full. Gives up no
@@ -128,14 +152,21 @@ impl UndoStore {
     /// How many bytes of new versions can be written and will stay.
     pub(super) fn room(&self) -> io::Result<u64> {
         let disk = self.disk_space()?;
-        Ok(disk.spare.max(disk.floor).min(disk.available))
+        let reserved = self.reserve().metadata().map_or(0, |file| file.len());
+        Ok(disk.spare.max(disk.floor).min(disk.available.saturating_add(reserved)))
+    }
+
+    /// How many bytes of new hard links will stay. `None` if all do.
+    pub(super) fn room_for_links(&self) -> io::Result<Option<u64>> {
+        let disk = self.disk_space()?;
+        Ok((disk.shortage > 0).then_some(disk.floor))
     }
 
     /// What an operator should know before relying on the store; `None` while its disk has room.
     pub fn shortage_warning(&self) -> Option<String> {
         let (disk, directory) = (self.disk_space().ok()?, self.directory.display());
         match disk.available < REPAIR_OVERHEAD_BYTES {
-            true => Some(format!("the disk of {directory} is full: undo may be unable to restore replaced files")),
+            true => Some(format!("the disk of {directory} is full: repairs that need a backup may be held")),
             false => (disk.shortage > 0).then(|| {
                 format!("the disk of {directory} is nearly full: undo keeps only the newest {} KiB", disk.floor >> 10)
             }),
@@ -170,10 +201,8 @@ impl KeptVersion {
     }
 }
 
-fn fits_limits(version: &KeptVersion, file: &std::fs::Metadata, limits: UndoLimits, now: SystemTime) -> bool {
-    let is_old = now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
-    // A program that had the file open may have written more since.
-    !is_old && (file.is_dir() || file.len() <= limits.file_size)
+fn has_expired(version: &KeptVersion, limits: UndoLimits, now: SystemTime) -> bool {
+    now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days)
 }
 
 /// Leaves out the versions that belong to the floor. `versions` have their sizes, and the newest comes first.
@@ -204,7 +233,7 @@ fn forget_oldest(mut versions: Vec<(&KeptVersion, u64)>, bytes: u64, has_time: &
 
 /// Keeps the newest versions of each path. Repaired edits and other versions cannot push each other below half of the limit.
 /// Others are removed as they are read, so that a burst of repairs costs no memory.
-pub(super) fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
     let mut newest: HashMap<_, [BTreeSet<_>; 2]> = HashMap::new();
     for entry in if_present(folder.read_dir())?.into_iter().flatten().take_while(|_| has_time()) {
         let path = entry?.path();
@@ -232,7 +261,7 @@ fn is_abandoned(copy: &Path) -> bool {
     copy.symlink_metadata().map(changed_at).is_ok_and(|time| time + UNUSED_AFTER < Clock::wall())
 }
 
-pub(super) fn remove_if_unused(folder: &Path, now: SystemTime) -> io::Result<()> {
+fn remove_if_unused(folder: &Path, now: SystemTime) -> io::Result<()> {
     if !now.duration_since(folder.metadata()?.modified()?).is_ok_and(|age| age > UNUSED_AFTER) {
         return Ok(());
     }

@@ -13,7 +13,7 @@ use super::*;
 fn write_and_remove(store: &UndoStore, path: &Path, text: &str) {
     fs::write(path, text).unwrap();
     let change = UndoChange::begin(Some(store));
-    change.replacing(CWD, path, path, || fs::remove_file(path)).unwrap();
+    change.replacing((CWD, path), path, |cause| Err(cause.kind().into()), || fs::remove_file(path)).unwrap();
     change.finish();
 }
 
@@ -26,14 +26,14 @@ fn each_limit_removes_the_oldest() {
     let folder = tempfile::tempdir().unwrap();
     let store = UndoStore::in_directory(folder.path());
     store.set_limits(UndoLimits { versions: 2, file_size: 4, ..UndoLimits::default() });
-    for text in ["b1", "a1", "a2", "a3", "a-too-large"] {
+    for text in ["b1", "b2", "a1", "a-too-large", "a2"] {
         write_and_remove(&store, &folder.path().join(&text[..1]), text);
     }
     store.prune(Clock::wall()).unwrap();
-    assert_eq!(texts(&store), ["b1", "a2", "a3"]);
-    store.set_limits(UndoLimits { size: 2 * VERSION_BYTES_MIN, ..store.limits() });
+    assert_eq!(texts(&store), ["b1", "b2", "a-too-large", "a2"]);
+    store.set_limits(UndoLimits { size: 1, ..store.limits() });
     store.prune(Clock::wall()).unwrap();
-    assert_eq!(texts(&store), ["a2", "a3"]);
+    assert_eq!(texts(&store), ["b2", "a-too-large", "a2"], "each may be the only copy of someone's data");
     store.prune(Clock::wall() + Duration::from_secs(7 * 86_400)).unwrap();
     assert!(paths_in(&store.directory).unwrap().is_empty());
 }
@@ -69,7 +69,7 @@ fn no_version_follows_later_edits() {
     let (store, path, other) =
         (UndoStore::in_directory(folder.path()), folder.path().join("a"), folder.path().join("b"));
     fs::write(&path, "stays").unwrap();
-    UndoChange::begin(Some(&store)).replacing(CWD, &path, &path, || Err("refused")).unwrap_err();
+    UndoChange::begin(Some(&store)).replacing((CWD, &path), &path, |_| Ok(()), || Err("refused")).unwrap_err();
     fs::hard_link(&path, &other).unwrap();
     write_and_remove(&store, &path, "old");
     fs::write(other, "later").unwrap();
@@ -94,4 +94,16 @@ fn no_version_is_given_up_for_a_repair_that_cannot_fit() {
     write_and_remove(&store, &folder.path().join("a"), "old");
     assert!(!store.make_room(folder.path(), u64::MAX).unwrap());
     assert_eq!(texts(&store), ["old"]);
+}
+
+#[test]
+fn the_files_that_format_6_took_out_of_archives_join_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("upload");
+    write_and_remove(&UndoStore::at(folder.path().join("displaced")), &path, "photo");
+    let store = UndoStore::in_directory(folder.path());
+    store.prune(Clock::wall()).unwrap();
+    assert!(!folder.path().join("displaced").exists());
+    store.versions().unwrap()[0].restore(&UndoChange::begin(None)).unwrap();
+    assert_eq!(fs::read_to_string(path).unwrap(), "photo");
 }

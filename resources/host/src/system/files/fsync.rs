@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use rustix::fs::{fstat, fsync, syncfs};
 use rustix::io::Errno;
-use tokio::sync::{Semaphore, oneshot};
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 /// Up to this many waiting requests of one file system are synced one by one. More than that share a `syncfs`, which
 /// may also have to write data of other programs.
-pub(crate) const SINGLE_SYNCS_MAX: usize = 16;
+pub const SINGLE_SYNCS_MAX: usize = 16;
 /// The first delay in which more requests may come. Each delay that brings some is followed by one twice as long, up to
 /// the second value.
 const GATHER_DELAY_FIRST: Duration = Duration::from_micros(250);
@@ -29,6 +30,10 @@ const GATHER_DELAY_MAX: Duration = Duration::from_millis(2);
 const GATHER_DELAYS_MAX: usize = 50;
 /// Requests that may wait at once, each a few words long. Further requests wait for a free place.
 const WAITING_SYNCS_MAX: usize = 65_536;
+/// New files that may stay open at once until a sync lets them get their names. Each holds up to three descriptors.
+const OPEN_FILES_MAX: u64 = 8192;
+/// A low limit on descriptors allows one such file for this many of them.
+const DESCRIPTORS_PER_OPEN_FILE: u64 = 8;
 
 /// Writes files and directories to stable storage, in groups where that is cheaper. Clones share one thread.
 #[derive(Debug, Clone)]
@@ -39,6 +44,7 @@ pub struct FsyncBatcher(Arc<Handle>);
 struct Handle {
     shared: Arc<SyncThreadState>,
     slots: Semaphore,
+    open_files: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -99,7 +105,19 @@ impl Drop for Handle {
 impl FsyncBatcher {
     /// Without a thread; the first request starts it.
     pub fn new() -> Self {
-        Self(Arc::new(Handle { shared: Arc::default(), slots: Semaphore::new(WAITING_SYNCS_MAX) }))
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let open_files = Semaphore::new((descriptors / DESCRIPTORS_PER_OPEN_FILE).clamp(1, OPEN_FILES_MAX) as usize);
+        Self(Arc::new(Handle { shared: Arc::default(), slots: Semaphore::new(WAITING_SYNCS_MAX), open_files }))
+    }
+
+    /// Waits until one more new file may stay open during a sync.
+    pub async fn open_file_permit(&self) -> SemaphorePermit<'_> {
+        self.0.open_files.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// The same without waiting. `None` if too many files are open.
+    pub fn try_open_file_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.0.open_files.try_acquire().ok()
     }
 
     /// Makes a file (if given) and the entries of its directory durable. If the future is dropped, the sync still

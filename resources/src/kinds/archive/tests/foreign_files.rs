@@ -36,9 +36,9 @@ impl ArchiveRig {
         File::open(path).unwrap().set_times(times).unwrap();
     }
 
-    /// The displaced files, each with its contents.
+    /// The kept files, each with its contents.
     fn backups(&self) -> Vec<String> {
-        let versions = self.0.host.safety.undo.as_ref().unwrap().displaced().versions().unwrap();
+        let versions = self.0.host.safety.undo.as_ref().unwrap().versions().unwrap();
         let files = versions.iter().filter(|version| version.stored.is_file());
         files
             .map(|file| {

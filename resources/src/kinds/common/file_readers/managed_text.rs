@@ -44,7 +44,7 @@ pub(super) fn is_meant_to_be_read(path: &Path) -> bool {
 impl ManagedText {
     pub(super) fn of(relations: &ResourceRelations) -> Option<Self> {
         let path = path_of(relations)?.clone();
-        Some(match (&relations.edited_file, &relations.writes, &relations.copies_from) {
+        Some(match (&relations.edited_file, &relations.writes, relations.copies_from()) {
             (Some(file), ..) => Self::Part(file.clone()),
             (_, Some(contents), _) => Self::File(path, contents.clone()),
             (_, _, Some(source)) => {

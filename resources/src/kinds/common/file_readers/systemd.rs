@@ -148,15 +148,17 @@ impl Resource for UnitFileResource {
         let result = Arc::clone(&self.inner).check(context.clone()).await?;
         // After an event, the difference may be in another file of the unit, whose own resource is about to repair it.
         let is_full_check = matches!(context.cause, Cause::First | Cause::Poll);
-        if !matches!(result, CheckResult::Converged) {
-            return Ok(result.map(UnitFileDrift::File));
-        }
+        let warning = match result {
+            CheckResult::Converged => None,
+            CheckResult::Deferred(report) if report.reason.is_reported_only() => Some(report),
+            result => return Ok(result.map(UnitFileDrift::File)),
+        };
         if context.is_unfinished || (is_full_check && self.is_outdated().await) {
             return Ok(CheckResult::Drifted(UnitFileDrift::NotLoaded));
         }
         // A run that has just changed the file leaves the restart to the socket's `svc`.
         let pending = if context.cause == Cause::Poll { self.pending_restart().await } else { None };
-        Ok(pending.map_or(CheckResult::Converged, |text| {
+        Ok(pending.map_or(warning.map_or(CheckResult::Converged, CheckResult::Deferred), |text| {
             CheckResult::reported_only(
                 ReportedOnly::Warning,
                 format!("{text}. Declare its `svc`, or restart it by hand"),

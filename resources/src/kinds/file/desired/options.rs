@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::kind::{ParamProblem, Params};
-use crate::kinds::file::desired::ignore::IgnoredMembers;
 use crate::kinds::file::modes::FileMode;
 use crate::kinds::file::security::SecuritySpec;
+use crate::relations::ignored_members::IgnoredMembers;
 
 /// The values of the parameters with the same names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,6 +15,7 @@ pub(in crate::kinds::file) struct FileOptions {
     pub(in crate::kinds::file) any_type: bool,
     pub(in crate::kinds::file) keep_directories: bool,
     pub(in crate::kinds::file) skip_managed: bool,
+    pub(in crate::kinds::file) all_entries: bool,
     pub(in crate::kinds::file) source_modes: bool,
     pub(in crate::kinds::file) directory_mode: Option<FileMode>,
     pub(in crate::kinds::file) depth: Option<u64>,
@@ -33,6 +34,7 @@ impl Default for FileOptions {
             any_type: false,
             keep_directories: false,
             skip_managed: false,
+            all_entries: false,
             source_modes: true,
             directory_mode: None,
             depth: None,
@@ -58,6 +60,7 @@ impl FileOptions {
             any_type: params.bool("any_type").unwrap_or(default.any_type),
             keep_directories: params.bool("keep_directories").unwrap_or(default.keep_directories),
             skip_managed: params.bool("skip_managed").unwrap_or(default.skip_managed),
+            all_entries: params.bool("all_entries").unwrap_or(default.all_entries),
             source_modes: params.bool("source_modes").unwrap_or(default.source_modes),
             directory_mode: parse_mode(params, "directory_mode", problems),
             depth: params.count("depth"),

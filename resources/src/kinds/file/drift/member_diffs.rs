@@ -4,39 +4,32 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use mgmt_engine::resource::{ContentChange, WrittenFile};
 use mgmt_host::system::files::is_world_readable;
+use mgmt_host::system::files::privacy::OTHERS_READ;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 
 use super::FileDrift;
 use crate::kinds::file::contents::INLINE_BYTES_MAX;
 use crate::kinds::file::desired::DesiredType;
+use crate::kinds::file::desired::access::OTHERS_ENTER;
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::tree::TreeAction;
 
 /// The contents that a plan reads of one tree. Further members are listed without a diff.
 const TREE_BYTES_MAX: usize = 32 << 20;
 
-/// The contents of a regular file within the size limit, and whether all users may read it.
-struct Member {
-    bytes: Vec<u8>,
-    is_public: bool,
-}
-
-impl Member {
-    /// Follows no link, because another user may own the tree.
-    fn read(directory: impl AsFd, path: &Path) -> Option<Self> {
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH;
-        let file = File::from(openat2(directory, path, flags, Mode::empty(), resolve).ok()?);
-        let metadata = file.metadata().ok().filter(|it| it.is_file() && it.len() <= INLINE_BYTES_MAX)?;
-        let mut bytes = Vec::new();
-        file.take(INLINE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-        Some(Self { bytes, is_public: metadata.mode() & 0o004 != 0 })
-    }
+/// The contents of a regular file within the size limit. Follows no link, because another user may own the tree.
+fn read_member(directory: impl AsFd, path: &Path) -> Option<Vec<u8>> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH;
+    let file = File::from(openat2(directory, path, flags, Mode::empty(), resolve).ok()?);
+    file.metadata().ok().filter(|it| it.is_file() && it.len() <= INLINE_BYTES_MAX)?;
+    let mut bytes = Vec::new();
+    file.take(INLINE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
 }
 
 impl FileDrift {
@@ -45,10 +38,10 @@ impl FileDrift {
     }
 
     pub(super) fn written_members(&self) -> Vec<WrittenFile> {
-        let DesiredType::Directory(Some(source)) = &self.desired.entry_type else { return Vec::new() };
-        let source = openat(CWD, source.as_path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok();
+        let DesiredType::Directory(Some(top)) = &self.desired.entry_type else { return Vec::new() };
+        let source = openat(CWD, top.as_path(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok();
         let root = self.open_root();
-        let is_root_private = self.final_bits() & 0o001 == 0;
+        let is_root_private = self.final_bits() & OTHERS_ENTER == 0;
         let mut private_directories = HashSet::new();
         let mut room = TREE_BYTES_MAX;
         let mut files = Vec::new();
@@ -56,7 +49,7 @@ impl FileDrift {
             let (mode, is_new) = match &step.action {
                 TreeAction::Copy { mode, replaces } => (*mode, replaces.is_none() || step.remove_first),
                 TreeAction::Directory(mode) | TreeAction::SetAttributes(mode) => {
-                    private_directories.extend((mode & 0o001 == 0).then_some(step.path.as_path()));
+                    private_directories.extend((mode & OTHERS_ENTER == 0).then_some(step.path.as_path()));
                     continue;
                 }
                 TreeAction::Link(_) | TreeAction::Remove => continue,
@@ -65,11 +58,11 @@ impl FileDrift {
             let is_in_private_directory =
                 is_root_private || step.path.ancestors().any(|it| private_directories.contains(it));
             let read_change = || {
-                let after = Member::read(source.as_ref()?, &step.path)?;
-                let before = if is_new { None } else { Some(Member::read(root.as_ref()?, &step.path)?) };
-                let is_public = mode & 0o004 != 0 && after.is_public && before.as_ref().is_none_or(|it| it.is_public);
-                let hidden = !is_public || is_in_private_directory || !is_world_readable(&path);
-                Some(ContentChange { before: before.map(|it| it.bytes), after: Some(after.bytes), hidden })
+                let after = read_member(source.as_ref()?, &step.path)?;
+                let before = if is_new { None } else { Some(read_member(root.as_ref()?, &step.path)?) };
+                let is_public = mode & OTHERS_READ != 0 && !is_in_private_directory && is_world_readable(&path);
+                let hidden = !is_public || self.desired.is_private_source(&top.join(&step.path));
+                Some(ContentChange { before, after: Some(after), hidden })
             };
             let change = if room > 0 { read_change() } else { None };
             let size = change.iter().flat_map(|it| it.before.iter().chain(&it.after)).map(Vec::len).sum();
@@ -77,7 +70,7 @@ impl FileDrift {
             files.push(WrittenFile {
                 path,
                 change,
-                created_as: is_new.then(|| self.describe_new(mode)),
+                created_as: is_new.then(|| self.describe_new(mode, step.ids)),
                 is_in_private_directory,
             });
         }

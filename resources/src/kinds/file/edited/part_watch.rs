@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use mgmt_engine::resource::{CheckContext, Fault, Purpose, ResourceWatch, Signal, SignalReceiver, VertexTicket};
+use mgmt_host::safety::file_records::FileAccess;
 use mgmt_host::system::paths::remote_mounts;
 
 use super::by_path::{SharedByPath, locked};
@@ -26,6 +27,8 @@ struct WatchedFile {
     subscription: Mutex<Weak<Mutex<ResourceWatch>>>,
     /// Device and inode of the directory. After a mount or an unmount, the gates have to see each part.
     directory: Mutex<Option<(u64, u64)>>,
+    /// The checks record the file's mode and owner, and tell whether all users can read a secret.
+    access: Mutex<Option<FileAccess>>,
     events: AtomicU64,
 }
 
@@ -46,13 +49,22 @@ impl WatchedFile {
         std::mem::replace(&mut *locked(&self.directory), present) == present && present.is_some()
     }
 
+    /// Returns whether the file has the same mode and owner as last time.
+    fn update_access(&self) -> bool {
+        let present = rustix::fs::lstat(&self.path).ok().as_ref().map(FileAccess::from);
+        std::mem::replace(&mut *locked(&self.access), present) == present
+    }
+
     fn is_remote(&self) -> bool {
         remote_mounts::is_remote(&self.path)
     }
 
     fn signals_for_event(&self) -> Vec<Signal> {
         self.events.fetch_add(1, Ordering::SeqCst);
-        let compares = self.update_directory() && !self.parts.is_poisoned() && locked(&self.parts).has_sleepers();
+        let compares = self.update_directory()
+            && self.update_access()
+            && !self.parts.is_poisoned()
+            && locked(&self.parts).has_sleepers();
         let present = if compares { self.read() } else { None };
         locked(&self.parts).wake(present)
     }
@@ -109,6 +121,7 @@ impl PartWatch {
             parts: Mutex::new(WatchedParts::new()),
             subscription: Mutex::default(),
             directory: Mutex::default(),
+            access: Mutex::default(),
             events: AtomicU64::new(0),
         });
         Self { file, part: NEXT_PART.fetch_add(1, Ordering::Relaxed) }
@@ -127,6 +140,9 @@ impl PartWatch {
             Some(subscription) => subscription,
             None => {
                 file.update_directory();
+                if !file.is_remote() {
+                    file.update_access();
+                }
                 Arc::new(Mutex::new(subscribe(&Signal::without_vertex(Arc::<WatchedFile>::clone(&file), 0))?))
             }
         };

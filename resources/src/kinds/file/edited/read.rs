@@ -17,7 +17,7 @@ use crate::kinds::file::entry_ref::EntryRef;
 pub(crate) const EDITED_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads the file at a path: `Some(None)` if there is no file, `None` if it is larger than `bytes_max` bytes.
-pub(super) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Option<Option<Vec<u8>>>, Fault> {
+pub(in crate::kinds::file) fn read_bounded(path: &Path, bytes_max: u64) -> Result<Option<Option<Vec<u8>>>, Fault> {
     let fault = |error: Errno| Fault::path("read", path, error);
     let entry = match ResolvedEntry::of(path) {
         Ok(entry) => entry,

@@ -1,18 +1,23 @@
 //! Carries out the steps that the comparison of two trees has found, each relative to an open directory.
 //!
 //! No symbolic link below the managed directory is followed, and its file system is never left. Each file is replaced
-//! atomically. This module must not know how the steps were found.
+//! atomically. Copies are synced in batches before they get their names. This module must not know how the steps were
+//! found.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fdatasync, fstat, openat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, fstat, fsync, openat, syncfs};
 use rustix::io::Errno;
+use tokio::sync::SemaphorePermit;
 
-use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_engine::resource::{ApplyContext, Cause, Fault, Urgency};
+use mgmt_host::HostServices;
 use mgmt_host::safety::change::Change;
+use mgmt_host::system::files::fsync::SINGLE_SYNCS_MAX;
 use mgmt_host::system::paths::resolver;
 
 use crate::kinds::file::TreeError;
@@ -29,66 +34,81 @@ use crate::kinds::file::stale_temp;
 use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::kinds::file::write::{NewFileVersion, TempFile};
 
-/// The directory in which the present step works. All steps of one directory follow each other.
-struct StepDirectory {
+/// The copies of one batch take at most this much space beside the files that they replace.
+const BATCH_BYTES_MAX: u64 = 64 << 20;
+
+/// The place of a step.
+struct Member<'a> {
+    step: &'a TreeStep,
+    directory: Rc<OwnedFd>,
     path: PathBuf,
-    directory: OwnedFd,
+    confined: bool,
 }
 
-/// Carries out all steps. With `keep_good`, a new version is synced before it replaces a version that may be good.
-/// Returns how many were still needed.
+impl Member<'_> {
+    fn entry(&self) -> EntryRef<'_> {
+        let name = Path::new(self.step.path.file_name().expect("a step names an entry"));
+        EntryRef { dir: self.directory.as_fd(), name, path: &self.path, confined: self.confined }
+    }
+}
+
+/// A complete copy or link under a temporary name.
+struct NewMember<'a> {
+    member: Member<'a>,
+    temporary: TempFile<Rc<OwnedFd>>,
+    permit: Option<SemaphorePermit<'a>>,
+}
+
+/// One repair of the members of a directory.
+struct TreeRepair<'a> {
+    host: &'a HostServices,
+    drift: &'a FileDrift,
+    change: &'a Change<'a>,
+    context: &'a ApplyContext,
+    root: OwnedFd,
+    resolved: PathBuf,
+    protected: ProtectedPaths,
+    /// The directory of the last step. The steps of one directory follow each other.
+    current: Option<(&'a Path, Rc<OwnedFd>)>,
+    /// The copies that wait for a sync.
+    batch: Vec<NewMember<'a>>,
+    batch_bytes: u64,
+    done: usize,
+    lacks_copy: bool,
+}
+
+/// Carries out all steps. Returns how many were still needed.
 pub(super) fn apply_steps(
+    host: &HostServices,
     drift: &FileDrift,
     entry: EntryRef<'_>,
-    protected: &ProtectedPaths,
-    keep_good: bool,
     change: &Change<'_>,
-    stop: &StopSignal,
+    context: &ApplyContext,
 ) -> Result<usize, Fault> {
-    let root = &drift.desired.path;
-    let root_fd = entry.open_directory().map_err(|error| Fault::path("open", root, error))?;
-    let resolved = ParentDir::resolved_path(&drift.desired);
-    // Cleaning reads the whole directory. A tree that only gets owners and modes has no temporary files.
-    let cleans = !drift.desired.slow && (drift.desired.purge || drift.desired.entry_type.sources().next().is_some());
-    let mut current: Option<StepDirectory> = None;
-    let (mut done, mut lacks_copy) = (0, false);
-    for step in &drift.steps {
-        if stop.urgency() != Urgency::None {
-            return Err(Fault::path(
-                "repair",
-                root,
-                "cancelled; the remaining entries are repaired after the next start",
-            ));
-        }
-        // The limit on removals has assumed that all copies are made. The next check counts again.
-        if lacks_copy && matches!(step.action, TreeAction::Remove) {
-            continue;
-        }
-        let path = root.join(&step.path);
-        let parent = step.path.parent().unwrap_or(Path::new(""));
-        if current.as_ref().is_none_or(|current| current.path != parent) {
-            let relative = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-            let directory = match open_subdirectory(&root_fd, relative) {
-                Err(_) if is_obsolete(drift, step) => continue,
-                opened => opened.map_err(|error| Fault::path("open", &root.join(parent), error))?,
-            };
-            if cleans {
-                stale_temp::clean_directory(&root.join(parent), || Ok(&directory));
-            }
-            current = Some(StepDirectory { path: parent.to_path_buf(), directory });
-        }
-        let Some(StepDirectory { directory, .. }) = &current else { unreachable!("opened above") };
-        let removes = step.remove_first || matches!(step.action, TreeAction::Remove);
-        if removes && protected.relation(&resolved.join(&step.path)) != PathRelation::Unrelated {
-            return Err(Fault::path("remove", &path, "mgmt needs it"));
-        }
-        match apply_step(drift, step, directory, &path, keep_good, change, stop) {
-            Ok(()) => done += 1,
-            Err(_) if is_obsolete(drift, step) => lacks_copy |= matches!(step.action, TreeAction::Copy { .. }),
-            Err(fault) => return Err(fault),
-        }
+    let mut repair = TreeRepair {
+        host,
+        drift,
+        change,
+        context,
+        root: entry.open_directory().map_err(|error| Fault::path("open", entry.path, error))?,
+        resolved: ParentDir::resolved_path(&drift.desired),
+        protected: ProtectedPaths::new(&host.protected_paths),
+        current: None,
+        batch: Vec::new(),
+        batch_bytes: 0,
+        done: 0,
+        lacks_copy: false,
+    };
+    let is_removal = |step: &&TreeStep| matches!(step.action, TreeAction::Remove);
+    let copied = drift.steps.iter().filter(|step| !is_removal(step)).try_for_each(|step| repair.run(step));
+    // The copies that are complete are not wasted.
+    let placed = repair.finish_batch();
+    copied.and(placed)?;
+    // The limit on removals has assumed that all copies are made. The next check counts again.
+    if !repair.lacks_copy {
+        drift.steps.iter().filter(is_removal).try_for_each(|step| repair.run(step))?;
     }
-    Ok(done)
+    Ok(repair.done)
 }
 
 /// Whether the member has gone since the check, alone or with its directory, as an upload does that gets its final name.
@@ -98,67 +118,137 @@ fn is_obsolete(drift: &FileDrift, step: &TreeStep) -> bool {
     lacks_member(&drift.desired.path) && drift.desired.entry_type.sources().all(lacks_member)
 }
 
-fn apply_step(
-    drift: &FileDrift,
-    step: &TreeStep,
-    directory: &OwnedFd,
-    path: &Path,
-    keep_good: bool,
-    change: &Change<'_>,
-    stop: &StopSignal,
-) -> Result<(), Fault> {
-    let Some(name) = step.path.file_name() else { unreachable!("a step names an entry") };
-    let entry =
-        EntryRef { dir: directory.as_fd(), name: Path::new(name), path, confined: drift.desired.confined_to.is_some() };
-    let remove_old = || if step.remove_first { remove(directory, name, path, change, stop) } else { Ok(()) };
-    let options = &drift.desired.options;
-    let put_in_place = |mut temporary: TempFile<'_>| {
-        remove_old()?;
-        temporary.persist(entry, !options.replace, change).map(drop)
-    };
-    match &step.action {
-        TreeAction::Remove if options.keep_directories => match unlink(entry, AtFlags::empty(), change) {
-            Ok(()) | Err(Errno::NOENT | Errno::ISDIR) => Ok(()),
-            Err(error) => Err(Fault::path("remove", path, error)),
-        },
-        TreeAction::Remove => remove(directory, name, path, change, stop),
-        TreeAction::SetAttributes(mode) => {
-            let repair = || attributes::repair(entry, drift.ids, None, |_| *mode).map(drop);
-            ComparedContents::keep_across(drift.compared.as_deref(), entry, repair)
+impl<'a> TreeRepair<'a> {
+    fn run(&mut self, step: &'a TreeStep) -> Result<(), Fault> {
+        let root = &self.drift.desired.path;
+        if self.context.stop.urgency() != Urgency::None {
+            let why = "cancelled; the remaining entries are repaired after the next start";
+            return Err(Fault::path("repair", root, why));
         }
-        TreeAction::Directory(mode) => {
-            remove_old()?;
-            match entry.create_directory(Mode::RWXU)? {
-                Ok(()) | Err(Errno::EXIST) => {}
-                Err(error) => return Err(Fault::path("create", path, error)),
-            }
-            attributes::repair_directory(entry, drift.ids, None, *mode)
+        let removes = step.remove_first || matches!(step.action, TreeAction::Remove);
+        if removes && self.protected.relation(&self.resolved.join(&step.path)) != PathRelation::Unrelated {
+            return Err(Fault::path("remove", &root.join(&step.path), "mgmt needs it"));
         }
-        TreeAction::Link(target) => put_in_place(TempFile::link(entry, target, drift.ids)?),
-        TreeAction::Copy { mode, replaces } => {
-            let source = open_source(drift, &step.path)?;
-            let stream = ContentStream::Open(&source);
-            let ids = replaces.as_ref().map_or(drift.ids, |stat: &Stat| drift.ids.or_present(stat));
-            let version =
-                NewFileVersion { stream: Some(&stream), mode: *mode, ids, security: None, replaces: replaces.as_ref() };
-            put_in_place(write_copy(entry, &version, keep_good, stop)?)
-        }
+        let result = self.member(step).and_then(|member| self.apply(member));
+        self.unless_obsolete(step, result)?;
+        let is_full = self.batch.last().is_some_and(|copy| copy.permit.is_none()) || self.batch_bytes > BATCH_BYTES_MAX;
+        if is_full { self.finish_batch() } else { Ok(()) }
     }
-}
 
-/// Writes a copy under a temporary name.
-fn write_copy<'a>(
-    entry: EntryRef<'a>,
-    version: &NewFileVersion<'_>,
-    keep_good: bool,
-    stop: &StopSignal,
-) -> Result<TempFile<'a>, Fault> {
-    let temporary = TempFile::create_with_contents(entry, version, stop)?;
-    let has_good_version = keep_good && version.replaces.is_some_and(|stat| stat.st_size > 0);
-    if let (true, Some(file)) = (has_good_version, &temporary.file) {
-        fdatasync(file).map_err(|error| Fault::path("sync", entry.path, error))?;
+    fn unless_obsolete(&mut self, step: &TreeStep, result: Result<(), Fault>) -> Result<(), Fault> {
+        if result.is_err() && is_obsolete(self.drift, step) {
+            self.lacks_copy |= matches!(step.action, TreeAction::Copy { .. });
+            return Ok(());
+        }
+        result
     }
-    Ok(temporary)
+
+    fn member(&mut self, step: &'a TreeStep) -> Result<Member<'a>, Fault> {
+        let desired = &*self.drift.desired;
+        let parent = step.path.parent().unwrap_or(Path::new(""));
+        let directory = match &self.current {
+            Some((current, directory)) if *current == parent => Rc::clone(directory),
+            _ => {
+                let relative = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+                let path = desired.path.join(parent);
+                let directory = open_subdirectory(&self.root, relative).map_err(|it| Fault::path("open", &path, it))?;
+                // Cleaning reads the whole directory. A tree that only gets owners and modes has no temporary files.
+                if !desired.slow && (desired.purge || desired.copies_tree()) {
+                    stale_temp::clean_directory(&path, || Ok(&directory));
+                }
+                Rc::clone(&self.current.insert((parent, Rc::new(directory))).1)
+            }
+        };
+        Ok(Member { step, directory, path: desired.path.join(&step.path), confined: desired.confined_to.is_some() })
+    }
+
+    fn apply(&mut self, member: Member<'a>) -> Result<(), Fault> {
+        let desired = &*self.drift.desired;
+        let entry = member.entry();
+        let ids = member.step.ids;
+        match &member.step.action {
+            TreeAction::Remove if desired.options.keep_directories => {
+                match unlink(entry, AtFlags::empty(), self.change) {
+                    Ok(()) | Err(Errno::NOENT | Errno::ISDIR) => {}
+                    Err(error) => return Err(Fault::path("remove", entry.path, error)),
+                }
+            }
+            TreeAction::Remove => self.remove(entry)?,
+            TreeAction::SetAttributes(mode) => {
+                let repair = || attributes::repair(entry, ids, None, |_| *mode).map(drop);
+                ComparedContents::keep_across(self.drift.compared.as_deref(), entry, repair)?;
+            }
+            TreeAction::Directory(mode) => self.create_directory(&member, *mode)?,
+            TreeAction::Link(target) => {
+                let temporary = TempFile::link(entry, target, ids)?.with_parent(Rc::clone(&member.directory));
+                return self.put_in_place(NewMember { member, temporary, permit: None });
+            }
+            TreeAction::Copy { mode, replaces } => {
+                let source = open_source(self.drift, &member.step.path)?;
+                let stream = ContentStream::Open(&source);
+                let replaces = replaces.as_ref();
+                let version = NewFileVersion { stream: Some(&stream), mode: *mode, ids, security: None, replaces };
+                let temporary = TempFile::create_with_contents(entry, &version, &self.context.stop)?;
+                let temporary = temporary.with_parent(Rc::clone(&member.directory));
+                if !desired.durable || (replaces.is_some() && self.context.cause == Cause::Drift) {
+                    return self.put_in_place(NewMember { member, temporary, permit: None });
+                }
+                self.batch_bytes += temporary.length;
+                self.batch.push(NewMember { member, temporary, permit: self.host.fsync.try_open_file_permit() });
+                return Ok(());
+            }
+        }
+        self.done += 1;
+        Ok(())
+    }
+
+    fn remove(&self, entry: EntryRef<'_>) -> Result<(), Fault> {
+        remove(entry.dir, entry.name.as_os_str(), entry.path, self.change, &self.context.stop)
+    }
+
+    fn create_directory(&self, member: &Member<'_>, mode: u32) -> Result<(), Fault> {
+        let entry = member.entry();
+        if member.step.remove_first {
+            self.remove(entry)?;
+        }
+        match entry.create_directory(Mode::RWXU)? {
+            Ok(()) => self.change.note_created(entry.path),
+            // Another tree or another program was faster.
+            Err(Errno::EXIST) if !self.drift.desired.owns_all_entries() => return Ok(()),
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(Fault::path("create", entry.path, error)),
+        }
+        attributes::repair_directory(entry, member.step.ids, None, mode)
+    }
+
+    /// Syncs the waiting copies, and gives them their names.
+    fn finish_batch(&mut self) -> Result<(), Fault> {
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        let mut files = batch.iter().filter_map(|copy| copy.temporary.file.as_ref());
+        let synced = if batch.len() > SINGLE_SYNCS_MAX { syncfs(&self.root) } else { files.try_for_each(fsync) };
+        synced.map_err(|error| Fault::path("sync", &self.drift.desired.path, error))?;
+        for copy in batch {
+            let step = copy.member.step;
+            let result = self.put_in_place(copy);
+            self.unless_obsolete(step, result)?;
+        }
+        Ok(())
+    }
+
+    fn put_in_place(&mut self, NewMember { member, mut temporary, .. }: NewMember<'_>) -> Result<(), Fault> {
+        if member.step.remove_first {
+            self.remove(member.entry())?;
+        }
+        let version = temporary.version();
+        if temporary.persist(member.entry(), !self.drift.desired.options.replace, self.change)?
+            && let Some(version) = version
+        {
+            self.change.note_written(&member.path, version);
+        }
+        self.done += 1;
+        Ok(())
+    }
 }
 
 /// Opens a member of the source tree, without following symbolic links.

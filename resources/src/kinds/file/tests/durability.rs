@@ -43,10 +43,14 @@ fn drift_of_a_small_copy_is_repaired_before_the_sync() {
 }
 
 #[test]
-fn a_new_file_is_visible_before_the_sync() {
+fn a_new_file_gets_its_name_only_after_the_sync() {
     let bench = Bench::new();
-    let file = [("path", "a"), ("content", "right"), ("state", "exists")];
-    first_poll(&bench, Cause::First, &file, || assert_eq!(bench.read("a"), "right"));
+    // A read-only file needs a temporary name.
+    for (name, mode, cause) in [("a", "0644", Cause::First), ("b", "0644", Cause::Drift), ("c", "0444", Cause::Drift)] {
+        let file = [("path", name), ("content", "right"), ("mode", mode), ("state", "exists")];
+        first_poll(&bench, cause, &file, || assert!(!bench.exists(name)));
+        assert_eq!(bench.read(name), "right");
+    }
 }
 
 #[test]
@@ -79,7 +83,7 @@ fn a_check_without_drift_ends_in_its_first_poll() {
 #[test]
 fn a_file_that_could_not_be_synced_is_not_converged() {
     let bench = Bench::new();
-    fs::create_dir(bench.path("d")).unwrap();
+    bench.write("d/a", "wrong");
     let file = [("path", "d/a"), ("content", "right"), ("state", "exists")];
     let resource = bench.resource(&file);
     let Ok(CheckResult::Drifted(pending)) = check(&resource, &CheckContext::for_cause(Cause::Drift)) else {

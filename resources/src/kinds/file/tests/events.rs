@@ -111,7 +111,10 @@ fn random_tree(bench: &mut Bench, random: &mut Random) -> WatchedFile {
     for paths in [&mut graph.owned, &mut graph.used, &mut graph.attributed, &mut graph.homes] {
         paths.extend(random.chance(30).then(|| bench.path(random.pick(&["to/b/a", "to/c", "way/a", "way/b"]))));
     }
-    graph.filled.extend(random.chance(20).then(|| (bench.root.path().to_owned(), bench.path("outer"))));
+    graph.filled.extend(random.chance(20).then(|| {
+        let outer = CopiedTree { source: bench.path("outer"), ..CopiedTree::default() };
+        (bench.root.path().to_owned(), vec![Arc::new(outer)])
+    }));
     bench.graph_paths = graph;
     bench.write("from/a/a", "0");
     WatchedFile::new(bench, &pairs)

@@ -141,12 +141,12 @@ fn members_that_another_resource_copies_are_not_purged() {
     bench.write("to/lost", "x");
     for tree in ["to/both", "to/only"] {
         bench.graph_paths.owned.insert(bench.path(tree));
-        bench.graph_paths.filled.insert(bench.path(tree), bench.path("elsewhere"));
+        bench.add_tree(tree, "elsewhere", true);
     }
     assert_eq!(bench.converge(&with(&[("purge", "true")])).0, "lost will be deleted");
     assert_eq!(bench.tree("to"), "both both/theirs only only/theirs");
     let inner = bench.built(&[("path", "to/only/"), ("source", "from/"), ("recurse", "true")]).unwrap();
-    assert_eq!(inner.relations.copies_from, Some(bench.path("from")));
+    assert_eq!(inner.relations.copies_from(), Some(&bench.path("from")));
 }
 
 const PURGED: [(&str, &str); 3] = [("path", "d/"), ("recurse", "true"), ("purge", "true")];
@@ -232,7 +232,7 @@ fn a_purge_inside_of_a_copied_tree_keeps_the_copies() {
     for name in ["from/d/deep/a", "to/d/deep/a", "to/d/deep/lost", "to/d/lost"] {
         bench.write(name, "x");
     }
-    bench.graph_paths.filled.insert(bench.path("to"), bench.path("from"));
+    bench.add_tree("to", "from", false);
     bench.converge(&[("path", "to/d/"), ("recurse", "true"), ("purge", "true")]);
     assert_eq!(bench.tree("to/d"), "deep deep/a");
 }

@@ -20,6 +20,7 @@ use crate::kinds::file::attributes::{OwnerIds, file_type};
 use crate::kinds::file::desired::FileSpec;
 use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::protected::ProtectedPaths;
+use crate::kinds::file::tree::TreeScope;
 
 /// The watch of a managed directory and its source, and what the checks have learnt while it was armed.
 #[derive(Debug)]
@@ -64,6 +65,7 @@ struct KnownTree {
 pub(in crate::kinds::file) struct TreePremises {
     pub(in crate::kinds::file) epoch: Option<u64>,
     pub(in crate::kinds::file) ids: OwnerIds,
+    pub(in crate::kinds::file) scope: TreeScope,
     pub(in crate::kinds::file) resolved: PathBuf,
     pub(in crate::kinds::file) protected: ProtectedPaths,
 }
@@ -151,7 +153,7 @@ impl TreeCheck<'_> {
         });
         let KnownTree { premises, others, due } = known.insert(valid.unwrap_or_else(|| KnownTree {
             premises,
-            others: MembersOfOthers::find(&desired.path, &desired.graph_paths, resolved),
+            others: MembersOfOthers::find(desired, resolved),
             due: DueMembers { paths: TouchedPaths::everything(), linked: HashSet::new() },
         }));
         let result = compare(premises, others, &due.paths);

@@ -13,9 +13,9 @@ use mgmt_host::system::selinux;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::write::NewFileVersion;
 
-/// Returns the file and its length. `None` if it has to be done with a temporary name: the file system cannot do it this
-/// way, or an entry has appeared meanwhile. That way also reports what is wrong with the directory.
-pub(in crate::kinds::file) fn create_file(
+/// Writes the file, and returns it with its length. `None` if it has to be done with a temporary name, because the file
+/// system cannot do it this way. That way also reports what is wrong with the directory.
+pub(in crate::kinds::file) fn write_file(
     entry: EntryRef<'_>,
     version: &NewFileVersion<'_>,
     stop: &StopSignal,
@@ -30,14 +30,16 @@ pub(in crate::kinds::file) fn create_file(
         return Ok(None);
     };
     let length = version.write(&file, entry, stop)?;
+    Ok(Some((file, length)))
+}
+
+/// Gives the file its name. Returns false if that has to be done with a temporary name, as when an entry has appeared.
+pub(in crate::kinds::file) fn link_file(file: &File, entry: EntryRef<'_>) -> bool {
     // Before Linux 6.10, only root may link a descriptor.
-    let linked = linkat(&file, c"", entry.dir, entry.name, AtFlags::EMPTY_PATH).or_else(|_| {
+    let linked = linkat(file, c"", entry.dir, entry.name, AtFlags::EMPTY_PATH).or_else(|_| {
         linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), entry.dir, entry.name, AtFlags::SYMLINK_FOLLOW)
     });
-    Ok(linked.is_ok().then(|| {
-        announce(entry);
-        (file, length)
-    }))
+    linked.inspect(|()| announce(entry)).is_ok()
 }
 
 /// Opens the file for writing and closes it. Many programs that watch a directory wait for a closed or renamed file, and

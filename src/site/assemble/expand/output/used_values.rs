@@ -48,7 +48,7 @@ impl ValueSources {
         }
     }
 
-    pub(super) fn flatten(&self) -> UsedValues {
+    pub(in crate::assemble::expand) fn flatten(&self) -> UsedValues {
         let mut values = Vec::new();
         self.values.iter().for_each(|(name, datum)| add_leaves(name.clone(), datum, Marks::NONE, &mut values));
         let public = values.iter().filter(|value| !value.is_secret).map(|value| value.text.as_str());

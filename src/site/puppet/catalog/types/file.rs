@@ -185,7 +185,7 @@ fn directory(
     let has_attributes = mode.is_some() || reader.value("owner").or(reader.value("group")).is_some();
     let is_remote = recurse.as_deref() == Some("remote");
     if is_remote && has_attributes {
-        return Err("no mgmt kind sets an owner or mode only on what `recurse => remote` copies".to_owned());
+        return Err("`recurse => remote` also sets the owner and mode of existing directories".to_owned());
     }
     // Without `ensure` and `source`, Puppet creates nothing.
     match reader.value("ensure").is_some() || source.is_some() {
@@ -221,6 +221,7 @@ fn directory(
     }
     item.flag("recurse", true);
     item.flag("skip_managed", true);
+    item.flag("all_entries", source.is_some() && has_attributes);
     item.set("source", source.as_deref().map(Path::to_string_lossy));
     item.set("source_modes", (source.is_some() && mode.is_none()).then_some(false));
     item.flag("purge", purge && !is_remote);

@@ -39,11 +39,11 @@ impl UndoChange<'_> {
         }
         let version = versions.remove(index);
         remove_stored(&version.partial())?;
-        let bytes_max = store.limits().file_size;
-        if now.st_size.unsigned_abs() > bytes_max {
-            return remove_stored(&version.stored);
+        if version.form == VersionForm::Link && now.st_size.unsigned_abs() > store.limits().file_size {
+            // The link has all that was written, and gets the rest.
+            return Ok(());
         }
-        copy_open_entry(&File::open(link_to(old))?, (CWD, &version.partial()), bytes_max)?;
+        copy_open_entry(&File::open(link_to(old))?, (CWD, &version.partial()))?;
         versions.push(version);
         Ok(())
     }
@@ -77,7 +77,7 @@ mod tests {
             fs::hard_link(&path, folder.path().join("b")).unwrap();
         }
         let change = UndoChange::begin(Some(&store));
-        change.replacing(CWD, &path, &path, || fs::remove_file(&path)).unwrap();
+        change.replacing((CWD, &path), &path, |_| Ok(()), || fs::remove_file(&path)).unwrap();
         // Without the kernel's answer there is no wait, so the writer has to be quick.
         match has_writer(&old) {
             Some(_) => _ = tokio::join!(biased; change.keep_late_writes(&old), write(writer)),
@@ -104,10 +104,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_file_that_outgrows_the_limit_leaves_no_truncated_version() {
+    async fn a_file_that_outgrows_the_limit_is_kept_whole() {
         for has_second_name in [false, true] {
             let save = async |mut file: File| file.write_all(b"more than eight").unwrap();
-            assert_eq!(kept_after(has_second_name, save).await, [""; 0]);
+            assert_eq!(kept_after(has_second_name, save).await, ["more than eight"]);
         }
     }
 

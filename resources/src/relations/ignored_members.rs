@@ -12,7 +12,7 @@ use crate::kind::ParamProblem;
 
 /// Members that recursion leaves alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::kinds::file) struct IgnoredMembers {
+pub(crate) struct IgnoredMembers {
     globs: Vec<NameGlob>,
     /// Relative to the managed directory.
     paths: BTreeSet<PathBuf>,
@@ -20,7 +20,7 @@ pub(in crate::kinds::file) struct IgnoredMembers {
 
 impl IgnoredMembers {
     /// Parses the items for the managed directory `root`, a normalised path.
-    pub(super) fn parse(
+    pub(crate) fn parse(
         items: &[String],
         root: &Path,
         problems: &mut Vec<ParamProblem>,
@@ -53,25 +53,25 @@ impl IgnoredMembers {
         ignored
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.globs.is_empty() && self.paths.is_empty()
     }
 
-    pub(in crate::kinds::file) fn has_globs(&self) -> bool {
+    pub(crate) fn has_globs(&self) -> bool {
         !self.globs.is_empty()
     }
 
-    pub(in crate::kinds::file) fn matches_name(&self, name: &OsStr) -> bool {
+    pub(crate) fn matches_name(&self, name: &OsStr) -> bool {
         self.globs.iter().any(|glob| glob.matches(&name.to_string_lossy()))
     }
 
     /// Whether the member `name` of `directory` is ignored. `directory` is relative to the managed directory.
-    pub(in crate::kinds::file) fn contains(&self, directory: &Path, name: &OsStr) -> bool {
+    pub(crate) fn contains(&self, directory: &Path, name: &OsStr) -> bool {
         self.matches_name(name) || (!self.paths.is_empty() && self.paths.contains(&directory.join(name)))
     }
 
     /// Whether an exact path leads through this member.
-    pub(in crate::kinds::file) fn has_path_below(&self, member: &Path) -> bool {
+    pub(crate) fn has_path_below(&self, member: &Path) -> bool {
         let mut following = self.paths.range::<Path, _>((Bound::Excluded(member), Bound::Unbounded));
         following.next().is_some_and(|path| path.starts_with(member))
     }

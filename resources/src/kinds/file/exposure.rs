@@ -1,0 +1,129 @@
+//! Keeps secrets and private sources out of files that all users can read, unless the site declares that mode.
+//!
+//! A repair that would add such contents fails. A file that already has them is repaired, and is a warning.
+
+use std::path::Path;
+
+use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::resource::{Applied, Fault};
+use mgmt_host::system::files::privacy::OTHERS_READ;
+use mgmt_host::system::files::{FileStamp, is_world_readable};
+
+use crate::kinds::file::FileResource;
+use crate::kinds::file::contents::DesiredContents;
+use crate::kinds::file::desired::DesiredType;
+use crate::kinds::file::drift::{FileDifference, FileDrift, FileRepair};
+use crate::kinds::file::edited::read::{EDITED_BYTES_MAX, read_bounded};
+
+/// What all users could read.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Exposed {
+    Secret,
+    /// A secret in a file of which the resource manages a part.
+    SecretInPart,
+    PrivateSource,
+}
+
+impl Exposed {
+    const fn remedy(self) -> &'static str {
+        match self {
+            Self::Secret => "Set `mode`, such as '0600'",
+            Self::SecretInPart => "Add a `file` resource for that path with a `mode`, such as '0600'",
+            Self::PrivateSource => "Set `mode`, such as '0600', or make the source as readable as the graph file",
+        }
+    }
+
+    const fn contents(self) -> &'static str {
+        match self {
+            Self::Secret | Self::SecretInPart => "a secret",
+            Self::PrivateSource => "the contents of a private source",
+        }
+    }
+
+    pub(super) fn fault(self, path: &Path) -> Fault {
+        let why = format!("all users can read it, and it would get {}. {}", self.contents(), self.remedy());
+        Fault::path("write", path, why)
+    }
+
+    pub(super) fn warning(self, path: &Path) -> Deferral {
+        let text = format!("all users can read {}, which has {}. {}", path.display(), self.contents(), self.remedy());
+        Deferral::new(Reason::ReportedOnlyWarning, text)
+    }
+}
+
+/// Adds a warning to the result of a repair.
+pub(super) fn with_warning(applied: Applied, warning: Option<Deferral>) -> Applied {
+    match (applied, warning) {
+        (Applied::Changed { summary, .. }, Some(deferral)) => {
+            Applied::Deferred { deferral, done: Some(summary.into()) }
+        }
+        (applied, _) => applied,
+    }
+}
+
+impl FileResource {
+    /// What it writes that the site does not let all users read.
+    fn private_contents(&self) -> Option<Exposed> {
+        let desired = &*self.desired;
+        match &desired.entry_type {
+            DesiredType::File(_) if desired.has_declared_readers() => None,
+            DesiredType::File(_) if desired.privacy.secrets.is_some() => {
+                Some(if desired.is_edit { Exposed::SecretInPart } else { Exposed::Secret })
+            }
+            DesiredType::File(DesiredContents::CopyOf(_) | DesiredContents::Fragments(_))
+                if desired.options.replace && desired.has_private_source() =>
+            {
+                Some(Exposed::PrivateSource)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the present file has each of the resource's secrets. Empty if they are not known.
+    fn present_secrets(&self) -> Result<Vec<bool>, Fault> {
+        let Some(secrets) = self.desired.privacy.secrets.as_ref().filter(|it| it.are_known()) else {
+            return Ok(Vec::new());
+        };
+        let contents = read_bounded(&self.desired.path, EDITED_BYTES_MAX)?.flatten().unwrap_or_default();
+        Ok(secrets.found_in(&contents).collect())
+    }
+
+    /// Fails if the repair would let all users read something for the first time.
+    pub(super) fn refuse_exposure(&self, drift: &FileDrift) -> Result<(), Fault> {
+        let path = &self.desired.path;
+        let writes =
+            matches!(drift.repair, FileRepair::Write { .. }) && drift.differences.contains(&FileDifference::Contents);
+        let Some(present) = drift.replaced_file().filter(|file| writes && file.st_mode & OTHERS_READ != 0) else {
+            return Ok(());
+        };
+        let Some(exposed) = self.private_contents() else { return Ok(()) };
+        if drift.final_bits() & OTHERS_READ == 0 || !is_world_readable(path) {
+            return Ok(());
+        }
+        let secrets = self.present_secrets()?;
+        let has_secrets = !secrets.is_empty() && secrets.iter().all(|is_present| *is_present);
+        let reverts_edit = self.host.safety.file_records.was_exposed_before(path, self.writer(), present.into());
+        if has_secrets || reverts_edit { Ok(()) } else { Err(exposed.fault(path)) }
+    }
+
+    /// The warning for a file that is as declared, if all users can read its private contents.
+    pub(super) fn exposure_warning(&self, records: bool) -> Result<Option<Deferral>, Fault> {
+        let desired = &*self.desired;
+        let Some(exposed) = self.private_contents() else { return Ok(None) };
+        let is_public = desired.path.is_file() && is_world_readable(&desired.path);
+        let is_exposed = is_public && {
+            let secrets = self.present_secrets()?;
+            if secrets.is_empty() { !desired.options.keeps_type() } else { secrets.contains(&true) }
+        };
+        if records {
+            let version = if is_exposed { FileStamp::of(&desired.path) } else { None };
+            self.host.safety.file_records.set_exposed(&desired.path, self.writer(), version);
+        }
+        Ok(is_exposed.then(|| exposed.warning(&desired.path)))
+    }
+
+    /// Tells the resources that write secrets into one file apart.
+    fn writer(&self) -> &str {
+        self.secret_writer.as_deref().unwrap_or_default()
+    }
+}

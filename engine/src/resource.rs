@@ -350,6 +350,8 @@ pub struct Removals {
     pub items: BTreeSet<String>,
     /// How many items do not count toward the limit. Each added file offsets a removal, so that a rename is no loss.
     pub uncounted: usize,
+    /// Whether each item only gets another version.
+    pub are_replaced: bool,
     /// The number of items that could not be restored afterwards.
     pub without_backup: usize,
     /// Why the removal needs confirmation even below the limit.

@@ -24,6 +24,7 @@ use crate::privacy::DeclaredMode;
 use crate::traits::{KindTraits, Subject};
 
 pub use copied_tree::CopiedTree;
+pub(crate) use copied_tree::TreeAttributes;
 use resolved_paths::{DeclaredPaths, LastResolution, ResolvedPaths};
 
 /// How a resource relates to the others of its graph. Automatic edges and conflicts are derived from this.
@@ -329,7 +330,8 @@ pub enum DependencyKey {
     NearestParent(PathBuf),
     /// Everything that is provided directly inside this directory. Only wanted, never provided.
     ChildrenOf(PathBuf),
-    /// The resource that provides this directory without copying a tree into it. Only wanted, never provided.
+    /// The other resources of this directory, if they copy no tree or [an earlier one](CopiedTree::precedes). Only
+    /// wanted, never provided.
     DirectoryOf(PathBuf),
     /// The package that ships this path, or else the nearest directory above it. Only wanted, never provided. Wanting
     /// [`DependencyKey::NearestParent`] of a path implies it.

@@ -129,12 +129,14 @@ pub async fn plan_graph(graph: &Graph, input: &PlanInput) -> Plan {
     let mut results = certain.results;
     let numbered = provisional.iter_mut().map(|(number, it)| (*number, &mut it.result));
     let mut all_files = Vec::new();
+    let private = files::private_paths(graph);
     for (number, result) in results.iter_mut().enumerate().chain(numbered) {
         let PlannedResult::WouldChange { drift, files, .. } = result else { continue };
         let id = &graph.vertices()[number].id;
         if input.paused.contains(id) {
             drift.push_str(" (not while it is paused)");
         }
+        files.iter_mut().for_each(|file| file.hide_if_closed(&private));
         // Redaction does not know a generated password, and this file may be a copy of it.
         if incoming[number].iter().any(|(from, _)| graph.vertices()[*from].id.kind.as_str() == "password") {
             files.iter_mut().for_each(PlannedFile::conceal_if_private);

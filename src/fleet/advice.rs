@@ -40,6 +40,16 @@ pub fn ssh_form(text: &str) -> String {
         .replace("`mgmt undo ", &format!("`ssh HOST sudo {PROGRAM_LINK} undo "))
 }
 
+/// The problem of a run over SSH, with a command that confirms a held repair from the operator's machine.
+pub(crate) fn ssh_confirmation(problem: &str) -> String {
+    match problem.split_once("To continue: mgmt confirm ") {
+        Some((cause, _)) => {
+            format!("{cause}To continue, run `ssh -t HOST sudo {PROGRAM_LINK} confirm`, and apply again")
+        }
+        None => problem.to_owned(),
+    }
+}
+
 /// What replaces `mgmt` in front of this text.
 fn remote_program(rest: &str, hosts: &[&str]) -> Option<String> {
     let command = rest.strip_prefix(char::is_whitespace)?.split('`').next()?;

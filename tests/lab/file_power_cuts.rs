@@ -120,6 +120,43 @@ fn cut_at_random(kind: FileSystemKind) {
     ));
 }
 
+/// Another program's sync commits the names of new files, but not their contents.
+fn cut_while_files_appear(kind: FileSystemKind) {
+    let scratch = LabDirectory::new();
+    let mut disk = LabDisk::new(&scratch, kind);
+    let top = disk.path().to_owned();
+    let source = top.join("source");
+    fs::create_dir(&source).unwrap();
+    (0..FILES).for_each(|number| fs::write(source.join(format!("f{number}")), content(number, 0)).unwrap());
+    for copies_tree in [false, true] {
+        let site = PowerCutFiles { scratch: &scratch, directory: top.join(format!("new-{copies_tree}")) };
+        fs::create_dir(&site.directory).unwrap();
+        rustix::fs::syncfs(fs::File::open(&top).unwrap()).unwrap();
+        let tree = format!(
+            "resources: {{file: [{{path: {}/, source: {}/, recurse: true}}]}}",
+            site.directory.display(),
+            source.display()
+        );
+        let graph = if copies_tree { scratch.graph(&tree) } else { site.graph(0) };
+        let run = LabAgent::start_as(&scratch, scratch.graph_command("apply", &graph), Path::new("/"));
+        wait::wait_until("a file has appeared", || (0..FILES).any(|number| site.path(number).exists()));
+        fs::File::create(top.join(format!("database-{copies_tree}"))).unwrap().sync_all().unwrap();
+        disk.cut_power();
+        run.kill();
+        disk.restore_power();
+        for number in (0..FILES).filter(|number| site.path(*number).exists()) {
+            let text = fs::read_to_string(site.path(number)).unwrap();
+            assert!(text == content(number, 0), "{kind:?}: {:?} has {} bytes", site.path(number), text.len());
+        }
+    }
+}
+
+#[test]
+fn after_a_power_cut_a_new_file_is_missing_or_complete() {
+    needs!(MEDIUM, EXT4_NEEDS, XFS_NEEDS);
+    [FileSystemKind::Ext4, FileSystemKind::Xfs].into_iter().for_each(cut_while_files_appear);
+}
+
 #[test]
 fn a_power_cut_on_ext4_leaves_the_old_or_the_new_file() {
     needs!(MEDIUM, EXT4_NEEDS);

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::tools::agent::LabAgent;
 use crate::tools::directory::{HOST, LabDirectory, file, temporary_files};
-use crate::tools::disk::{FileSystemKind, LabDisk};
+use crate::tools::disk::{FileSystemKind, LabDisk, LabMount};
 use crate::tools::requirements::{EXT4_NEEDS, Requirement};
 use crate::tools::slots::{IDLE, LIGHT};
 
@@ -147,4 +147,27 @@ fn immutable_files_and_mount_points_fail_and_stay_unchanged() {
         assert_eq!(fs::read_to_string(path).unwrap(), "theirs\n");
     }
     assert_eq!(temporary_files(disk.path()), Vec::<std::path::PathBuf>::new());
+}
+
+#[test]
+fn a_file_that_does_not_fit_into_the_state_directory_stays_until_its_loss_is_confirmed() {
+    needs!(LIGHT, EXT4_NEEDS);
+    let scratch = LabDirectory::new();
+    fs::create_dir_all(scratch.prefix()).unwrap();
+    let _state = LabMount::memory(&scratch.prefix(), 8);
+    let disk = LabDisk::new(&scratch, FileSystemKind::Ext4);
+    let [replaced, absent] = ["replaced", "absent"].map(|name| disk.path().join(name));
+    [&replaced, &absent].into_iter().for_each(|path| fs::write(path, vec![1; 12 << 20]).unwrap());
+    let graph = scratch.graph(&format!(
+        "resources: {{file: [{{name: a, path: {}, content: new}}, {{path: {}, state: absent}}]}}",
+        replaced.display(),
+        absent.display()
+    ));
+    scratch.apply(&graph).expect_code(1).expect_text("would overwrite 1 file").expect_text("no room for a backup");
+    assert!(replaced.metadata().unwrap().len() == 12 << 20 && !absent.exists());
+    let mut confirm = std::process::Command::new(&*MGMT);
+    confirm.args(["confirm", "file[a]", "--yes", "--hostname", HOST, "--prefix"]).arg(scratch.prefix());
+    ProgramOutput::run(&mut confirm).expect_code(0);
+    scratch.apply(&graph).expect_code(0);
+    assert_eq!(fs::read_to_string(&replaced).unwrap(), "new");
 }

@@ -18,5 +18,5 @@ fn modes(host: &SiteDirectory, paths: &str) -> String {
 #[track_caller]
 fn assert_converged(host: &SiteDirectory) {
     let plan = host.ok("plan .");
-    assert!(plan.contains("0 to change") || !plan.contains("to change"), "{plan}");
+    assert!(!plan.contains("would"), "{plan}");
 }

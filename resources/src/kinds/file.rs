@@ -72,6 +72,7 @@ use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
 pub(crate) use contents::{ContentProducer, ProducedContents};
 pub(crate) use drift::FileDrift;
 pub(crate) use fields::UNSAFE_WRITES;
+pub(crate) use last_access::{closed_access, record_if_closed};
 pub(crate) use remove::{TreeError, entry_names, open_subdirectory, remove as remove_tree};
 pub use security::examine;
 pub use stale_temp::DRAFT_PREFIX;
@@ -179,9 +180,11 @@ directories get exactly `directory_mode` and files get exactly `mode`.
 the owner or mode inside a subdirectory where another resource does.
 
 Several resources can copy into one directory. To set that directory's own owner and mode, declare it once more, without
-`source`. If two sources have the same file, the one with the deeper destination wins; with the same destination, the
-files must be equal. Nothing is copied from above into a directory that has its own `source` and `purge`. A resource
-without a `name` that shares its directory is named `PATH from SOURCE`, and an edge to `file[PATH]` reaches all of them.
+`source`. Otherwise, shared directories follow the resource with `purge`, or else one that declares such attributes.
+
+If two sources have the same file, the one with the deeper destination wins; with the same destination, the files must
+be equal. Nothing is copied from above into a directory that has its own `source` and `purge`. A resource without a
+`name` that shares its directory is named `PATH from SOURCE`, and an edge to `file[PATH]` reaches all of them.
 
 mgmt copies a missing directory again at once, so replacing it with two `mv` commands fails. Run `mgmt pause PATH`
 first, or swap it in one step with `mv --exchange` (coreutils 9.5 or later).
@@ -683,12 +686,9 @@ impl FileResource {
         }
         match planned.effect_on(&desired.path) {
             None => Ok(PathForecast::Present),
-            Some((changed_path, effect, resource)) if changed_path == desired.path && desired.has_own_resource() => {
-                match effect {
-                    PlannedEffect::Directory => Ok(PathForecast::NewParent),
-                    PlannedEffect::File => Ok(PathForecast::Present),
-                    _ => unknown(resource),
-                }
+            // The other resources of its directory leave its members alone.
+            Some((changed_path, ..)) if changed_path == desired.path && desired.shares_directory() => {
+                Ok(if desired.path.is_dir() { PathForecast::Present } else { PathForecast::NewParent })
             }
             Some((changed_path, PlannedEffect::Directory, _)) if changed_path == desired.parent() => {
                 Ok(PathForecast::NewParent)

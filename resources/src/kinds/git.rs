@@ -26,8 +26,8 @@ use std::time::Duration;
 use rustix::fs::fstat;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, PlannedEffects, Resource,
-    ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, PlannedEffects, Purpose,
+    Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
@@ -38,6 +38,7 @@ use mgmt_host::system::tools::is_installed;
 use mgmt_host::system::watches::polls::poll;
 
 use crate::kinds::exec::identity::CommandIdentity;
+use crate::kinds::file::{closed_access, record_if_closed};
 
 use directory::{Contents, LockedDirectory};
 use handle::DirectoryHandle;
@@ -333,6 +334,9 @@ impl Resource for Checkout {
             }
             tokio::time::sleep(REMOVAL_POLL).await;
         }
+        if context.purpose == Purpose::Converge && !self.host.noop {
+            record_if_closed(&self.host.safety.file_records, &self.path);
+        }
         Box::pin(self.compare(context)).await
     }
 
@@ -358,7 +362,9 @@ impl Resource for Checkout {
         // An empty directory is nothing to notify of.
         let (directory, contents, git, target) = Box::pin(prepare).await.map_err(Fault::untouched)?;
         let mode = self.mode_difference(&git.handle).map_err(Fault::untouched)?;
-        if let Some((_, bits)) = mode {
+        let is_recreated = contents == Contents::Nothing && self.mode.is_none();
+        let last = if is_recreated { closed_access(&self.host.safety.file_records, &self.path) } else { None };
+        if let Some(bits) = mode.map(|(_, bits)| bits).or(last.map(|last| last.mode)) {
             directory.set_mode(bits).map_err(|error| Fault::path("set the mode of", &self.path, error).untouched())?;
         }
         if contents != Contents::Clone {

@@ -1,13 +1,16 @@
 //! The files that a planned change writes, and what each reader of the plan may see of them.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::diff::format_diff;
 use mgmt_base::plural::counted;
-use mgmt_engine::Vertex;
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{ContentChange, Drift, WrittenFile};
+use mgmt_engine::{Graph, Vertex};
+use mgmt_resources::kinds::file::closed_path;
+use mgmt_resources::remnants::access::AccessFile;
 use mgmt_resources::remnants::is_removal;
 use mgmt_site::assemble::UsedValues;
 
@@ -60,8 +63,13 @@ fn escaped_lines(text: &str) -> String {
     text.lines().map(|line| Escaped(line).to_string()).collect::<Vec<_>>().join("\n")
 }
 
+/// What the modes on disk do not tell yet: the files and directories that the planned graph closes.
+pub(crate) fn private_paths(planned: &Graph) -> BTreeSet<PathBuf> {
+    planned.vertices().iter().filter_map(|vertex| closed_path(&vertex.resource)).map(Path::to_owned).collect()
+}
+
 impl PlannedFile {
-    pub(super) fn is_at(&self, path: &std::path::Path) -> bool {
+    pub(super) fn is_at(&self, path: &Path) -> bool {
         self.path.as_deref() == Some(path)
     }
 
@@ -84,6 +92,16 @@ impl PlannedFile {
         };
         let has_news = own.change.is_some() || own.created_as.is_some();
         has_news.then_some(own).into_iter().chain(members.into_iter().map(member)).collect()
+    }
+
+    /// Hides the contents if the file is at or below one of the [`private_paths`].
+    pub(super) fn hide_if_closed(&mut self, private: &BTreeSet<PathBuf>) {
+        let Some((path, change)) = self.path.as_ref().zip(self.change.as_mut()) else { return };
+        if self.hidden.is_none() && path.ancestors().any(|it| private.contains(it)) {
+            change.hidden = true;
+            self.hidden = Some(HiddenBecause::Private);
+            self.summary = summarize(change, HiddenBecause::Private, AccessFile::at(path) == Some(AccessFile::Keys));
+        }
     }
 
     /// Hides a private file like one with secrets.

@@ -87,7 +87,7 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
     // These come last, so that they are left out of a cycle: a source may need something of one package.
     let mut between_steps = Vec::new();
     let mut packages = Vec::new();
-    let is_tree = |number: &usize| relations[*number].copied_tree.is_some();
+    let tree_of = |number: usize| relations[number].copied_tree.as_deref();
     for (number, relations) in &participants {
         let comes_first = |provider: &usize| provider != number && !reversed_pairs.contains(&(*number, *provider));
         for dependency in &relations.wants {
@@ -101,13 +101,16 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
             packages.clear();
             shipping_packages.add_packages_for(dependency, &mut packages);
             let found = found.into_iter().flatten().chain(&packages).filter(|provider| comes_first(provider));
-            let found = found.filter(|from| !(matches!(dependency, DependencyKey::DirectoryOf(_)) && is_tree(from)));
+            let is_shared = matches!(dependency, DependencyKey::DirectoryOf(_));
+            let is_later_tree =
+                |from: usize| tree_of(*number).zip(tree_of(from)).is_some_and(|(own, it)| own.precedes(it));
+            let found = found.filter(|from| !(is_shared && is_later_tree(**from)));
             let order_only = *dependency == DependencyKey::PackageStep(PackageStep::Lists);
             let list =
                 if matches!(dependency, DependencyKey::PackageStep(_)) { &mut between_steps } else { &mut edges };
             list.extend(found.map(|from| Edge {
                 automatic: true,
-                order_only,
+                order_only: order_only || (is_shared && tree_of(*from).is_some()),
                 ..Edge::dependency(*from, *number, false)
             }));
         }

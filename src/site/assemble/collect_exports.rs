@@ -153,7 +153,7 @@ impl<'a, 'd> ExportCollector<'a, 'd> {
         };
         let earlier = self.earlier.by_vertex.remove_entry(&candidate.vertex_id(item, add_directory));
         if let Some((id, kept)) = earlier.filter(|(_, kept)| kept.is_for(candidate.id, record)) {
-            let meta = Meta { sensitive: kept.is_sensitive, ..meta::default_meta(self.builder.options) };
+            let meta = meta::default_meta(self.builder.options);
             let declared = candidate.declare(id, item, Params::default(), meta);
             let built = BuiltResource {
                 resource: kept.resource.clone(),
@@ -167,12 +167,12 @@ impl<'a, 'd> ExportCollector<'a, 'd> {
             ));
         }
         let export = candidate.build(self.builder, item, add_directory)?;
-        let kept = (!export.built.relations.needs_graph_paths()).then(|| KeptExport {
+        let may_be_rebuilt = export.built.relations.needs_graph_paths() || export.declared.meta.sensitive;
+        let kept = (!may_be_rebuilt).then(|| KeptExport {
             exported: candidate.id.clone(),
             record: record.clone(),
             resource: export.built.resource.clone(),
             relations: export.built.relations.clone(),
-            is_sensitive: export.declared.meta.sensitive,
             dropped_parameters: export.dropped_parameters.clone(),
         });
         Ok((export, Claimant::New, kept.map(Box::new)))

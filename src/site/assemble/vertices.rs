@@ -279,8 +279,10 @@ impl VertexBuilder<'_> {
                 continue;
             }
             declared.params = self.reread_params(declared);
-            // Problems were reported the first time.
-            drop(defaults::set_defaults(declared));
+            if declared.exported_name.is_none() {
+                // Problems were reported the first time.
+                drop(defaults::set_defaults(declared));
+            }
             if let Some(rebuilt) = self.build_or_wait(declared, &mut GraphProblems::default()) {
                 declarations.built[*number] = rebuilt;
             }

@@ -238,3 +238,30 @@ fn prune_under_one_name(hosts: &SshHosts) {
     write_files(hosts, "base", switch);
     hosts.expect(&format!("{apply} && ssh a test ! -e /etc/one"), 0, &["- file[/etc/one]"]);
 }
+
+#[test]
+fn private_sources_and_the_secrets_of_jobs_stay_private_and_a_held_purge_can_be_confirmed() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a"], &[]);
+    let apply = "mgmt apply /srv/site --ssh a";
+    hosts.write_site(
+        r#"resources:
+  file:
+  - {path: /etc/shop.env, source: shop.env}
+  - {path: /srv/purged/, state: exists, recurse: true, purge: true}
+  cron:
+  - {name: report, schedule: yearly, user: nobody, cmd: 'cat >/tmp/input', stdin: "{{ file('shop.env') }}"}
+"#,
+    );
+    hosts.expect("echo hunter-4711 >/srv/site/shop.env; chmod 600 /srv/site/shop.env", 0, &[]);
+    let applied = hosts.run(apply);
+    assert!(applied.code == 0 && !applied.out.contains("hunter"), "{}{}", applied.out, applied.err);
+    assert_eq!(hosts["a"].sh("stat -c %a /etc/shop.env /etc/systemd/system/mgmt-report.sh"), "600\n600\n");
+    assert!(!hosts["a"].sh("systemctl show mgmt-report.service mgmt-report.timer").contains("hunter"));
+    assert_eq!(hosts["a"].sh("systemctl start mgmt-report.service; cat /tmp/input"), "hunter-4711\n");
+
+    hosts["a"].sh("cd /srv/purged; touch $(seq 21)");
+    hosts.expect(apply, 1, &["would remove 21 files", "sudo /var/lib/mgmt/.ssh/mgmt confirm"]);
+    hosts["a"].sh("/var/lib/mgmt/.ssh/mgmt confirm --yes");
+    hosts.expect(apply, 0, &["1 changed"]);
+}

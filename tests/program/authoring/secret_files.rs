@@ -157,20 +157,15 @@ fn failures_have_their_reasons_and_no_secret() {
 }
 
 #[test]
-fn a_secret_that_all_users_could_read_is_a_warning() {
+fn a_secret_in_a_command_line_is_a_warning() {
     let site = with_secret(" {}");
-    site.shell("touch public private; chmod 644 public; chmod 600 private");
     for (resources, warning) in [
         ("exec: [{name: a, cmd: 'true {{ password }}'}]", "`env` or `stdin`"),
         ("cron: [{name: a, schedule: daily, cmd: 'true {{ password }}'}]", "every user can read"),
         ("svc: [{name: a, check: 'true {{ password }}'}]", "every user can read"),
-        ("line: [{name: a, path: new, create: true, line: '{{ password }}'}]", "may read a new file"),
-        ("ini: [{name: a, path: public, key: k, value: '{{ password }}'}]", "may read the file"),
-        ("file: [{path: a, mode: '0644', content: '{{ password }}'}]", "may read the file"),
-        ("file: [{path: a, content: \"x{{ file('private') }}\"}]", "may read a new file"),
-        ("ini: [{name: a, path: private, key: k, value: '{{ password }}'}]", ""),
+        ("cron: [{name: a, schedule: daily, cmd: cat, stdin: '{{ password }}'}]", ""),
+        ("file: [{path: a, content: '{{ password }}'}]", ""),
         ("exec: [{name: a, cmd: 'true', env: {A: '{{ password }}'}}]", ""),
-        ("line: [{name: a, path: new, line: '{{ password }}'}], file: [{path: new, state: exists, mode: '0640'}]", ""),
     ] {
         site.write(
             "other.yaml",

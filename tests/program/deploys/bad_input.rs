@@ -1,6 +1,7 @@
 //! Folders and keys that are refused, and stored files.
 
 use std::fs;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
@@ -33,6 +34,8 @@ fn a_folder_is_refused_before_anything_is_sent() {
     );
     refused("site/id_rsa", &|path| fs::write(path, "").unwrap(), "private key");
     refused("site/notes.txt", &|to| _ = fs::copy(path("spare"), to).unwrap(), "private key");
+    let private = |path: &Path| _ = fs::File::options().write(true).create_new(true).mode(0o600).open(path).unwrap();
+    refused("site/files/token", &private, "more private than the graph file");
     anna.run("deploy site/files").shows(65, &["it has no graph.yaml"]);
     anna.run("deploy missing").shows(65, &["no such file"]);
     anna.run("deploy site/graph.yaml --root .ssh").shows(65, &["it is outside --root"]);

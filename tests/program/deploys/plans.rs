@@ -35,7 +35,7 @@ fn each_public_diff_is_shown_once_and_no_private_one_leaves_its_host() {
         file("new/file", "hidden-4", "mode: '0644'"),
     ];
     fleet.write_site(&format!("  file:\n{}", files.concat()));
-    let texts = ["on web1, web2:\n      @@ -0,0 +1 @@\n      +serve\n", "on lb1:\n", "+balance\n", "contents not sent"];
+    let texts = ["on web1, web2:\n      @@ -0,0 +1 @@\n      +serve\n", "on lb1:\n", "+balance\n", "contents hidden"];
     let plan = fleet.anna.run("deploy site --plan").shows(0, &texts).out;
     assert_eq!(plan.matches("+workers 400").count(), 1, "{plan}");
     let record = fleet.anna.json("deploy site --plan").to_string();

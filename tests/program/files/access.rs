@@ -32,6 +32,41 @@ fn a_new_file_with_a_secret_is_private() {
 }
 
 #[test]
+fn a_file_that_waits_for_a_generated_password_is_created_private() {
+    let host = site(
+        r#"resources:
+  password: [{path: ./password}]
+  ini:
+  - {name: user, path: conf, key: user, value: shop, create: true}
+  - {name: password, path: conf, key: password, value: "{{ file('password') }}", create: true}"#,
+    );
+    host.ok("apply .");
+    assert!(host.read("conf").contains(&host.read("password")));
+    assert_eq!(modes(&host, "conf"), "600");
+}
+
+#[test]
+fn a_plan_hides_a_file_in_a_directory_that_is_or_will_be_closed() {
+    let host = site("resources: {file: [{path: d/, state: exists, mode: '0700'}, {path: d/a, content: hunter}]}");
+    for _ in 0..2 {
+        let plan = host.ok("plan .");
+        assert!(plan.contains("contents hidden") && !plan.contains("hunter"), "{plan}");
+        host.shell("mkdir -p -m 700 d");
+    }
+}
+
+#[test]
+fn the_closed_directory_of_an_archive_stays_closed() {
+    let host = site("resources: {archive: [{path: to, source: a.tar}]}\n== from/a");
+    host.shell("chmod 666 from/a; tar -cf a.tar -C from .; mkdir -m 750 to");
+    for _ in 0..2 {
+        host.ok("apply .");
+        assert_eq!(modes(&host, "to to/a"), "750 644");
+        host.shell("rm -r to");
+    }
+}
+
+#[test]
 fn a_public_file_gets_no_secret_until_its_mode_is_declared() {
     for resources in [WHOLE, PART, COPY] {
         let host = site_with_secret(resources);

@@ -25,6 +25,16 @@ fn a_large_file_gets_a_backup_unless_mgmt_wrote_it() {
 }
 
 #[test]
+fn a_backup_does_not_follow_another_hard_link() {
+    let host = site("resources: {file: [{path: a, content: x}]}");
+    host.shell(&format!("{WRITE_LARGE}a; ln a other; cp a before"));
+    host.ok("apply .");
+    host.write("other", "");
+    host.ok("undo a --yes");
+    host.shell("cmp a before");
+}
+
+#[test]
 fn a_sensitive_file_gets_no_backup_and_is_not_held() {
     let host = site("resources: {file: [{path: a, content: x, sensitive: true}]}");
     host.shell(&format!("{WRITE_LARGE}a"));

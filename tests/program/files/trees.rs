@@ -36,7 +36,7 @@ fn several_trees_fill_one_directory_and_its_own_resource_decides_its_mode() {
   - {path: to/, state: exists, mode: '0751'}
   - {path: to/inner/, source: three/, recurse: true}
   exec:
-  - {name: list, cmd: ls to/a to/b >listed, shell: /bin/sh, cwd: ., creates: listed, after: ['file[to/]']}
+  - {name: list, cmd: 'cd to && ls a b >../listed', shell: /bin/sh, cwd: ., creates: listed, after: ['file[to/]']}
 == one/a
 == one/shared/a
 == one/same
@@ -90,4 +90,22 @@ fn a_purge_enters_a_directory_with_its_own_resource_only_if_that_purges_too() {
     host.edit("graph.yaml", "state: exists", "state: exists, recurse: true, purge: true");
     host.ok("apply .");
     assert!(!host.path("to/uploads/2027").exists() && host.path("to/uploads/.htaccess").exists());
+}
+
+#[test]
+fn a_shared_directory_follows_the_tree_that_declares_its_mode() {
+    let host = site(
+        "resources:
+  file:
+  - {path: to/, source: a/, recurse: true}
+  - {path: to/, source: b/, recurse: true, mode: '0750'}
+== a/shared/a
+== b/shared/b",
+    );
+    assert_has(&host.ok("plan ."), &["2 would change"]);
+    for drift in ["true", "chmod 777 to to/shared"] {
+        host.shell(drift);
+        host.ok("apply .");
+        assert_eq!(modes(&host, "to to/shared to/shared/a to/shared/b"), "750 750 644 640");
+    }
 }

@@ -54,14 +54,15 @@ fn the_directory_of_an_archive_is_kept_as_a_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_file_that_a_script_owns_comes_back_unless_it_is_private() {
+fn a_file_that_a_script_owns_comes_back_and_a_private_one_is_not_shown() {
     let host = site("resources: {flag: [{name: a, path: ./a}, {name: b, path: ./b}]}");
     host.ok("kind new flag");
     host.shell("echo old | tee a b; chmod 644 a; chmod 600 b");
     host.ok("apply graph.yaml");
     host.ok("undo a");
     assert_eq!(host.read("a"), "old\n");
-    assert_has(&host.ends(1, "undo b").err, &["no saved version"]);
+    assert!(!host.ok("undo b").contains("+old"));
+    assert_eq!(host.read("b"), "old\n");
 }
 
 #[test]
@@ -130,7 +131,7 @@ fn versions_are_listed_chosen_and_forgotten() {
     assert_has(&host.ok("undo a --forget"), &["4 versions"]);
     assert_has(&host.ends(1, "undo a").err, &["no saved version"]);
     host.write("a", vec![b'x'; (1 << 20) + 1]);
-    assert_has(&host.ok("plan graph.yaml"), &["cannot be undone"]);
+    assert!(!host.ok("plan graph.yaml").contains("cannot be undone"));
 }
 
 #[test]

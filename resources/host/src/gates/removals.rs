@@ -7,7 +7,7 @@ use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{BoxedFuture, Fault, Removals};
 
 use crate::safety::held_change::HeldChange;
-use crate::safety::removals::RemovalOwner;
+use crate::safety::removals::{RemovalOwner, verb};
 use crate::services::HostRef;
 
 /// The most entries that a plan names, and the most files, of which a tree may have thousands.
@@ -38,7 +38,9 @@ impl Gate for RemovalGate {
         let Some(reason) = guard.objection(&owner, removals) else { return GateAnswer::Open };
         GateAnswer::Closed(match question.signal {
             // A plan stores nothing.
-            None => Deferral::new(Reason::Removals, format!("{reason}. It would remove: {}", listed(removals))),
+            None => {
+                Deferral::new(Reason::Removals, format!("{reason}. It would {}: {}", verb(removals), listed(removals)))
+            }
             Some(_) => guard.hold(&HeldChange::removal(&owner.resource, reason, removals.items.clone())),
         })
     }

@@ -139,13 +139,6 @@ impl Safeguards {
         }
     }
 
-    /// Notes that this version of a file has only what the graph declares, if that spares its backup later.
-    pub fn note_declared_version(&self, path: &Path, version: FileStamp, copies: UndoCopies) {
-        if self.undo_store(std::iter::once(path), copies).is_some_and(|store| !store.keeps_own(version.size())) {
-            self.file_records.set_written(path, Some(version));
-        }
-    }
-
     /// For a plan: why undo would not keep the tree that a [`PathChange::Tree`] replaces.
     pub fn tree_refusal(&self, path: &Path, is_sensitive: bool) -> Option<&'static str> {
         let store = self.undo.as_ref()?;

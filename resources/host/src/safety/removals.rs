@@ -41,6 +41,11 @@ pub fn removal_item(path: &Path) -> String {
     path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned)
 }
 
+/// What happens to the items.
+pub(crate) const fn verb(removals: &Removals) -> &'static str {
+    if removals.are_replaced { "overwrite" } else { "remove" }
+}
+
 /// How many items are removed, with their noun.
 fn amount(removals: &Removals) -> String {
     match (removals.items.len(), removals.among) {
@@ -99,9 +104,10 @@ impl RemovalGuard {
             (None, Some(limit)) if counted > limit as usize => format!("the limit of `removals` is {limit}"),
             _ => return None,
         };
-        let mut reason = format!("would remove {}: {why}", amount(removals));
+        let mut reason = format!("would {} {}: {why}", verb(removals), amount(removals));
         reason.extend(
-            (removals.without_backup > 0).then(|| format!("; {} of the removals {NO_UNDO}", removals.without_backup)),
+            (removals.without_backup > 0 && !removals.are_replaced)
+                .then(|| format!("; {} of the removals {NO_UNDO}", removals.without_backup)),
         );
         Some(reason)
     }

@@ -241,7 +241,7 @@ impl RestorePoint {
         let Some(list) = guard.as_mut() else { return Ok(()) };
         let mut entries = Vec::new();
         find(list, &mut entries).and_then(|()| list.write(&entries)).map_err(|error| {
-            Fault::new(format!("not changed, because the state before the deploy cannot be saved: {error}"))
+            Fault::new(format!("not changed, because its present state cannot be saved for a rollback: {error}"))
         })
     }
 }

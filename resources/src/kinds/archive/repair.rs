@@ -2,9 +2,9 @@
 //!
 //! Unpacking may take minutes, so the foreign files are counted again just before the swap.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, Seek as _};
-use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::Path;
 
 use rustix::fs::{AtFlags, Mode, statat};
@@ -153,16 +153,13 @@ impl<'a> Repair<'a> {
         Ok(NewTree { staging, member_count })
     }
 
-    /// If the present directory keeps other users out, so does the new one. `user` and `group` are the declared ones.
+    /// If the present or last directory keeps other users out, so does the new one. `user` and `group` are declared.
     fn keep_closed(&self, top: &File, (user, group): (Option<u32>, Option<u32>)) -> io::Result<()> {
-        let present = self.target.open().and_then(|present| present.metadata());
-        // The swap reports an entry that is no directory.
-        let Some(present) = present.ok().filter(|present| !Mode::from_raw_mode(present.mode()).contains(Mode::XOTH))
-        else {
-            return Ok(());
-        };
-        fchown(top, user.or(Some(present.uid())), group.or(Some(present.gid())))?;
-        top.set_permissions(present.permissions())
+        let records = &self.archive.host.safety.file_records;
+        file::record_if_closed(records, &self.archive.path);
+        let Some(last) = file::closed_access(records, &self.archive.path) else { return Ok(()) };
+        fchown(top, user.or(Some(last.user)), group.or(Some(last.group)))?;
+        top.set_permissions(Permissions::from_mode(last.mode))
     }
 
     /// Checks that the new directory may replace the old one: it is not empty, and has what `creates` names.

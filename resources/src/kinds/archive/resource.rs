@@ -1,13 +1,14 @@
 //! Connects an [`Archive`] to the engine, and moves its slow steps off the engine's threads.
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::system::blocking::run_blocking;
 
 use super::marker::MARKER_FILE;
 use super::repair::Repair;
 use super::{Archive, ArchiveCheckError, Drift, UnpackReason};
+use crate::kinds::file::record_if_closed;
 
 impl Resource for Archive {
     type Drift = Drift;
@@ -29,6 +30,9 @@ impl Resource for Archive {
             Ok(will_be_missing) => will_be_missing,
             Err(why) => return Ok(CheckResult::Unknown(why)),
         };
+        if context.purpose == Purpose::Converge && !self.host.noop {
+            record_if_closed(&self.host.safety.file_records, &self.path);
+        }
         let result = match self.compare(false, will_be_missing) {
             Err(ArchiveCheckError::NeedsRead) => {
                 let this = self.clone();

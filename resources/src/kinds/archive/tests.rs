@@ -475,7 +475,10 @@ async fn an_existing_entry_is_replaced_only_with_force() {
     assert!(result.starts_with("fails: cannot unpack to to: it contains files that did not come from"), "{result}");
     assert!(result.contains("a separate directory") && !result.contains("force"), "{result}");
     assert_eq!(rig.check_text(&[("force", "true")]).await, "contains files that did not come from an archive");
-    assert_eq!(rig.converge(&[("force", "true")]).await.unwrap(), "unpacked, 6 members");
+    assert_eq!(
+        rig.converge(&[("force", "true")]).await.unwrap(),
+        "unpacked, 6 members; discarded the added or changed mine"
+    );
     assert!(!rig.0.path("to/mine").exists());
     fs::remove_dir_all(rig.0.path("to")).unwrap();
     symlink("elsewhere", rig.0.path("to")).unwrap();

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mgmt_engine::resource::{CheckResult, Fault};
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
-use mgmt_host::safety::change::UndoCopies;
 use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -255,12 +254,6 @@ impl FileCheck<'_> {
             if !self.has_contents(&file, &stat, &stream)? {
                 stream.check_readable()?;
                 differences.push(FileDifference::Contents);
-            } else if self.memory.keeps_records
-                && !self.desired.is_edit
-                && !matches!(stream, ContentStream::Produced(_))
-            {
-                let copies = UndoCopies::by_sensitivity(self.desired.sensitive);
-                self.host.safety.note_declared_version(self.path(), (&stat).into(), copies);
             }
         }
         let needs_new_file = managed && attributes::has_other_links(self.desired.confined_to.is_some(), &stat);

@@ -17,7 +17,7 @@ use rustix::fs::FileType;
 
 use crate::kind::{
     self, BuildContext, CopiedTree, DependencyKey, GraphPaths, OwnedState, ParamProblem, Params, ResourceRelations,
-    StateDetails,
+    StateDetails, TreeAttributes,
 };
 use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::contents::DesiredContents;
@@ -421,15 +421,18 @@ impl FileSpec {
         !self.copies_tree() || self.purge || self.options.all_entries
     }
 
-    /// Whether other resources own its directory too.
+    /// Whether it copies a tree into a directory that other resources own too.
     pub(super) fn shares_directory(&self) -> bool {
         let graph = &self.graph_paths;
-        self.has_own_resource() || graph.filled.get(&self.path).is_some_and(|trees| trees.len() > 1)
+        let has_other_trees = || graph.filled.get(&self.path).is_some_and(|trees| trees.len() > 1);
+        self.copies_tree() && (graph.directories.contains(&self.path) || has_other_trees())
     }
 
-    /// Whether the directory into which it copies a tree has a resource of its own.
-    pub(super) fn has_own_resource(&self) -> bool {
-        self.copies_tree() && self.graph_paths.directories.contains(&self.path)
+    /// Whether another resource decides the owner and mode of the directory into which it copies a tree.
+    pub(super) fn yields_directory(&self) -> bool {
+        let Some(own) = self.copied_tree() else { return false };
+        let mut trees = self.graph_paths.filled.get(&self.path).into_iter().flatten();
+        self.graph_paths.directories.contains(&self.path) || trees.any(|other| other.precedes(&own))
     }
 
     /// Whether owner, group or mode are desired.
@@ -487,7 +490,7 @@ impl FileSpec {
     pub(super) fn relations(self: &Arc<Self>) -> ResourceRelations {
         let mut wants = vec![DependencyKey::NearestParent(self.path.clone())];
         wants.extend(self.entry_type.sources().map(|source| DependencyKey::Path(source.to_path_buf())));
-        if self.has_own_resource() {
+        if self.yields_directory() {
             wants.push(DependencyKey::DirectoryOf(self.path.clone()));
         }
         wants.extend(self.owner.iter().cloned().map(DependencyKey::User));
@@ -535,7 +538,15 @@ impl FileSpec {
             ignore: self.options.ignore.clone(),
             depth: self.options.depth,
             purges: self.purge,
-            has_attributes: self.has_attributes(),
+            attributes: if !self.has_attributes() {
+                TreeAttributes::None
+            } else if self.owns_all_entries() {
+                TreeAttributes::AllEntries
+            } else if self.options.directory_mode.is_some() {
+                TreeAttributes::CopiesAndDirectories
+            } else {
+                TreeAttributes::Copies
+            },
         })
     }
 }

@@ -8,6 +8,7 @@ use rustix::fs::{FileType, Stat, lgetxattr};
 use rustix::process::{getegid, geteuid};
 
 use crate::kinds::file::attributes::{ACL, OwnerIds, file_type, permission_bits};
+use crate::kinds::file::desired::access::OTHERS_ENTER;
 
 /// What an entry that has been deleted passes on to the next one at its path.
 #[derive(Debug, Clone, Copy, Default)]
@@ -50,4 +51,19 @@ pub(super) fn record_access(
         FileAccess { mode: if has_mask { stat.st_mode & !0o070 } else { stat.st_mode }, ..stat.into() }
     });
     records.set_last_access(path, access);
+}
+
+/// For a kind that creates a whole directory: records its mode and owner while it keeps other users out.
+pub(crate) fn record_if_closed(records: &FileRecords, directory: &Path) {
+    if let Ok(stat) = rustix::fs::stat(directory) {
+        let any_owner = OwnerIds { user: Some(stat.st_uid), group: Some(stat.st_gid) };
+        record_access(records, (directory, &stat), any_owner, false, |bits| bits & OTHERS_ENTER != 0);
+    }
+}
+
+/// What [`record_if_closed`] has recorded, with only the permission bits of the mode.
+pub(crate) fn closed_access(records: &FileRecords, directory: &Path) -> Option<FileAccess> {
+    let last = records.last_access(directory)?;
+    let is_closed = FileType::from_raw_mode(last.mode) == FileType::Directory && last.mode & OTHERS_ENTER == 0;
+    is_closed.then_some(FileAccess { mode: last.mode & 0o7777, ..last })
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use mgmt_host::safety::undo::room::{BackupMethod, BackupRoom, NoBackup};
 use mgmt_host::safety::undo::{NO_UNDO, UndoStore};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::files::FileStamp;
+use rustix::fs::FileType;
 
 use crate::kinds::file::FileResource;
 use crate::kinds::file::check::PathForecast;
@@ -75,6 +77,7 @@ impl<'a> LossForecast<'a> {
             forecast.add_files(&desired.path, Loss::Declared)?;
         }
         drift.steps.iter().try_for_each(|step| forecast.add_step(step))?;
+        forecast.removals.are_replaced = forecast.purged == 0 && !drift.removes_directory();
         Ok(forecast)
     }
 
@@ -105,7 +108,9 @@ impl<'a> LossForecast<'a> {
         let may_be_held = may_be_held(self.desired, path);
         let mut is_held = false;
         let refusal = match &mut self.backups {
-            _ if !(file.is_file() || file.is_symlink()) => Some("pipes, sockets and devices are not backed up"),
+            _ if !matches!(FileType::from_raw_mode(file.mode()), FileType::RegularFile | FileType::Symlink) => {
+                Some("pipes, sockets and devices are not backed up")
+            }
             Some((store, room)) if !store.is_secret(path) => {
                 let is_large = file.len() > store.limits().file_size;
                 if !store.keeps_own(file.len()) && self.safety.file_records.is_written(path, FileStamp::from(file)) {

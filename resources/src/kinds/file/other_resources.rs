@@ -110,7 +110,7 @@ impl MembersOfOthers {
 
     /// Whether another resource copies a tree with an owner or a mode into this directory.
     pub(super) fn copy_with_attributes_into(&self, member: &Path) -> bool {
-        self.trees_at(member).any(|tree| tree.has_attributes)
+        self.trees_at(member).any(|tree| tree.has_attributes())
     }
 
     /// What other resources copy to a member. A tree with `purge` excludes those of the directories above it.

@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::safety::Safeguards;
-use mgmt_host::safety::change::UndoCopies;
 use mgmt_host::system::files::is_world_readable;
 use mgmt_host::system::paths::resolver;
 use mgmt_host::system::watches::touched::{Touch, TouchedPaths};
@@ -388,13 +387,6 @@ impl TreeComparison<'_> {
             let is_equal = self.has_contents(relative, &path, (&source_file, wanted), (&present_file.into(), stat))?;
             self.check_exposure(relative, (stat, wanted), is_equal)?;
             if is_equal {
-                if self.keeps_records {
-                    self.safety.note_declared_version(
-                        &path,
-                        stat.into(),
-                        UndoCopies::by_sensitivity(self.desired.sensitive),
-                    );
-                }
                 return Ok(());
             }
             let ids = self.ids.or_present(stat);
@@ -549,7 +541,7 @@ impl TreeComparison<'_> {
         }
         // A tree further up leaves the attributes in this directory to this resource.
         let has_other_attributes =
-            self.source.is_some() && copies.iter().any(|copy| copy.tree.has_attributes && copy.depth.is_ge());
+            self.source.is_some() && copies.iter().any(|copy| copy.tree.has_attributes() && copy.depth.is_ge());
         if self.scope.other_attributes && !has_other_attributes {
             self.check_attributes(relative, name, target_dir, (&stat, None))?;
         }

@@ -41,6 +41,8 @@ pub struct SiteFolder {
     pub dirty: bool,
     /// The files that are left out because git does not track them. Ignored ones are not named.
     pub untracked: Vec<String>,
+    /// The paths in the list start here.
+    top: PathBuf,
 }
 
 /// Why a file or directory cannot be a part of a site that is sent to hosts.
@@ -127,6 +129,7 @@ impl SiteFolder {
             checkout: git.checkout,
             dirty: git.dirty,
             untracked: git.untracked,
+            top,
         })
     }
 
@@ -138,7 +141,7 @@ impl SiteFolder {
         let Some(name) = self.list.private_modes.keys().next() else { return Ok(self) };
         let reason = "it is more private than the graph file, and every host of the mesh could read it. Put it into a \
                       secret (`mgmt explain secrets`), or make it as readable as the graph file";
-        Err(refusal(Path::new(name), reason))
+        Err(refusal(&self.top.join(name), reason))
     }
 
     /// The commit in the `source` of a version.

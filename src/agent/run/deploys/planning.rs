@@ -390,7 +390,7 @@ impl AgentControlHandler {
         let irreversible = first_names(irreversible.map(ToString::to_string));
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
-        let private = disclosure::private_paths(graph);
+        let private = crate::plan::files::private_paths(graph);
         let mut entries =
             block_in_place(|| plan.entries(graph, |id, file| reader.disclosure(index, id, file, &private)));
         let mut old_names: BTreeSet<_> = old_failures.iter().map(ToString::to_string).collect();

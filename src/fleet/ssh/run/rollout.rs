@@ -14,6 +14,7 @@ use super::consent::{Consent, Turn};
 use super::follow::{JobFollower, test_login};
 use super::planned_host::{PlannedHost, host_options, labels_in_run};
 use super::stops;
+use crate::advice::ssh_confirmation;
 use crate::console::Console;
 use crate::parallel::in_parallel;
 use crate::ssh::protocol::{ApplyJob, JobResult, WorkerRequest};
@@ -97,8 +98,10 @@ impl Rollout<'_> {
         }
         let follower = JobFollower { host, access: self.access, run: &run, terms: &terms, console: self.console };
         let JobResult { run, mut outcome } = follower.await_result()?;
-        let mut problems =
-            run.as_ref().map_or_else(|why| Vec::from_iter(why.lines().map(str::to_owned)), |it| it.problems.clone());
+        let mut problems = run.as_ref().map_or_else(
+            |why| Vec::from_iter(why.lines().map(str::to_owned)),
+            |it| it.problems.iter().map(|problem| ssh_confirmation(problem)).collect(),
+        );
         if let Some(outcome) = &mut outcome {
             // Without a rollback, the host has no reason to wait for the login.
             if terms.login == LoginTerms::Test

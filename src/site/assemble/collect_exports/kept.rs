@@ -21,7 +21,6 @@ pub(in crate::assemble) struct KeptExport {
     pub(in crate::assemble) record: ValueBytes,
     pub(in crate::assemble) resource: AnyResource,
     pub(in crate::assemble) relations: ResourceRelations,
-    pub(in crate::assemble) is_sensitive: bool,
     pub(in crate::assemble) dropped_parameters: Vec<String>,
 }
 
@@ -29,6 +28,6 @@ impl KeptExport {
     /// Whether building this export would give the same. A part that was told of secrets in its file cannot forget them.
     pub(in crate::assemble) fn is_for(&self, exported: &Id, record: &ValueBytes) -> bool {
         let was_marked = self.relations.edited_file.as_ref().is_some_and(|file| file.has_secrets.get().is_some());
-        (&self.exported, &self.record) == (exported, record) && (self.is_sensitive || !was_marked)
+        (&self.exported, &self.record) == (exported, record) && !was_marked
     }
 }

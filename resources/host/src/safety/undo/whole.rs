@@ -23,20 +23,24 @@ impl UndoStore {
         method: BackupMethod,
     ) -> io::Result<()> {
         self.has_grown.store(true, Ordering::Relaxed);
+        let stat = || statat(directory, name, AtFlags::SYMLINK_NOFOLLOW);
+        let stamp = || stat().map(|stat| FileStamp::from(&stat));
+        let before = stat()?;
+        let refusal = || io::Result::Ok(BackupRoom::Bytes(self.room()?).refusal(before.st_size.unsigned_abs()));
+        // A file with another name could still be changed through that, so it is linked only for lack of room.
+        let may_link = method == BackupMethod::Link && (before.st_nlink == 1 || refusal()?.is_some());
         // A link is on the file system of the removal, which cannot become durable before it.
-        if method == BackupMethod::Link && linkat(directory, name, CWD, place, AtFlags::empty()).is_ok() {
+        if may_link && linkat(directory, name, CWD, place, AtFlags::empty()).is_ok() {
             return Ok(());
         }
-        let stamp = || statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map(|stat| FileStamp::from(&stat));
-        let before = stamp()?;
-        if let Some(why) = BackupRoom::Bytes(self.room()?).refusal(before.size()) {
+        if let Some(why) = refusal()? {
             return Err(io::Error::other(why.text()));
         }
         let partial = partial_path(place);
         remove_stored(&partial)?;
         if let Some(copy) = copy_entry((directory, name), (CWD, &partial))? {
             copy.sync_all()?;
-            if copy.metadata()?.is_file() && stamp()? != before {
+            if copy.metadata()?.is_file() && stamp()? != FileStamp::from(&before) {
                 return remove_stored(&partial).and(Err(io::Error::other("another program is writing it")));
             }
         }

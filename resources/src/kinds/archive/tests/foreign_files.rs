@@ -21,6 +21,8 @@ async fn rig_before_upgrade() -> ArchiveRig {
     let host = Arc::get_mut(&mut rig.0.host).unwrap();
     host.safety = Safeguards::in_directory(&host.machine, &state);
     host.safety.removals.as_ref().unwrap().set_limit(2);
+    // The old members get no copies then, so all backups are of foreign files.
+    host.safety.undo.as_ref().unwrap().set_limits(UndoLimits { file_size: 0, ..UndoLimits::default() });
     rig.converge(&[]).await.unwrap();
     rig.write(&release("2"));
     rig

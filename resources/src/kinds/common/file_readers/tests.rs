@@ -79,7 +79,8 @@ async fn a_copied_directory_answers_for_the_files_of_its_source() {
     let bed = bed_with(INCLUDE, "UseDNS yes\n");
     fs::create_dir(bed.path("source")).unwrap();
     fs::write(bed.path("source/60-late.conf"), "UseDNS no\n").unwrap();
-    let pairs = [("path", "etc/ssh/sshd_config.d/"), ("source", "source/"), ("recurse", "true"), ("mode", "0700")];
+    let pairs =
+        [("path", "etc/ssh/sshd_config.d/"), ("source", "source/"), ("recurse", "true"), ("directory_mode", "0700")];
     let tree = resource(&bed, &file::INFO, &pairs);
     assert_eq!(warning(&bed, &tree).await, Some(format!("UseDNS is overridden by {CLOUD}:1")));
     assert!(file::closed_path(&tree).is_some(), "a plan must still hide its contents");

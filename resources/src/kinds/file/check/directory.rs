@@ -31,12 +31,12 @@ impl FileCheck<'_> {
         }
         let is_new = self.present_entry()?.is_none_or(|stat| file_type(&stat) != FileType::Directory);
         let is_created = || self.host.safety.file_records.is_created(self.path());
-        let is_own = !declared.shares_directory() && (declared.owns_all_entries() || is_created());
-        if is_own || (is_new && !declared.has_own_resource()) {
+        let yields = declared.yields_directory();
+        if !yields && (is_new || declared.owns_all_entries() || is_created()) {
             return Ok(self);
         }
         let mut desired = FileSpec { mode: None, ..declared.clone() };
-        if declared.has_own_resource() {
+        if yields {
             desired.options.directory_mode = None;
         }
         Ok(Self { desired: Arc::new(desired), ids: OwnerIds::default(), ..self })

@@ -50,7 +50,8 @@ impl WatchedFile {
         let context = CheckContext { purpose, watch_epoch: Some(self.epoch), ..CheckContext::for_cause(Cause::Drift) };
         match self.runtime.block_on(self.resource.check(&context)).map_err(|fault| fault.to_string())? {
             CheckResult::Drifted(drift) => Ok(Some(drift)),
-            CheckResult::Converged => Ok(None),
+            // The copy of a private source may be world-readable.
+            CheckResult::Converged | CheckResult::Deferred(_) => Ok(None),
             other => panic!("{other:?}"),
         }
     }
@@ -308,7 +309,7 @@ fn a_changed_mode_costs_one_comparison_and_hides_no_write() {
 fn an_upload_that_is_renamed_before_its_repair_is_no_failure() {
     let bench = Bench::new();
     bench.write("from/a", "a");
-    let tree = WatchedFile::new(&bench, &TREE);
+    let tree = WatchedFile::new(&bench, &[&TREE[..], &[("all_entries", "true")]].concat());
     tree.converge();
     let repair_after_move = |draft: &str, from: &str, to: &str| {
         bench.write(draft, "x");

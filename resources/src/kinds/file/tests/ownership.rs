@@ -137,7 +137,8 @@ fn a_copy_is_as_private_and_executable_as_its_source() {
     bench.set_mode("source", 0o755);
     assert_eq!(bench.converge(&copy).0, "mode is 0644, wanted 0755");
     bench.set_mode("source", 0o600);
-    assert_eq!(bench.converge(&copy).0, "converged", "an existing copy keeps its mode");
+    assert!(bench.converge(&copy).0.contains("has the contents of a private source"));
+    assert_eq!(bench.mode("copy"), 0o755, "an existing copy keeps its mode");
     bench.write("public", "x");
     let parts = [("path", "all"), ("fragments", "public source"), ("state", "exists")];
     bench.converge(&parts);

@@ -19,7 +19,7 @@ use crate::kinds::file::other_resources::OtherCopy;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Copier {
     This,
-    /// It is a directory that several trees fill. It keeps the owner and mode with which it was created.
+    /// It is a directory whose owner and mode another tree decides.
     Several,
     Other,
 }
@@ -27,17 +27,20 @@ pub(super) enum Copier {
 impl TreeComparison<'_> {
     pub(super) fn copier_of(&mut self, relative: &Path, wanted: &Stat) -> Result<Copier, Fault> {
         let mut copies = self.others.copies_of(relative);
-        let (Some(top), false) = (self.source, copies.is_empty()) else { return Ok(Copier::This) };
+        if copies.is_empty() {
+            return Ok(Copier::This);
+        }
+        let own = self.desired.copied_tree().expect("only a copied tree has a source");
         // The other sources are not watched here.
         self.still_due.add(relative, Touch::Attributes);
+        let yields = copies.iter().any(|copy| copy.depth.is_gt() || (copy.depth.is_eq() && copy.tree.precedes(&own)));
         if file_type(wanted) == FileType::Directory && copies.iter().all(|copy| copy.entry.is_dir()) {
-            let is_decided_here = self.scope.other_attributes && copies.iter().all(|copy| copy.depth.is_lt());
-            return Ok(if is_decided_here { Copier::This } else { Copier::Several });
+            return Ok(if yields { Copier::Several } else { Copier::This });
         } else if copies.iter().any(|copy| copy.depth.is_gt()) {
             return Ok(Copier::Other);
         }
         copies.retain(|copy| copy.depth.is_eq());
-        let source = top.join(relative);
+        let source = own.source.join(relative);
         for other in &copies {
             if !is_equal(&source, wanted, other)? {
                 let why = format!(
@@ -48,7 +51,7 @@ impl TreeComparison<'_> {
                 return Err(Fault::path("copy two sources to", &self.root.join(relative), why));
             }
         }
-        Ok(if copies.iter().any(|copy| copy.tree.source < top) { Copier::Other } else { Copier::This })
+        Ok(if yields { Copier::Other } else { Copier::This })
     }
 }
 

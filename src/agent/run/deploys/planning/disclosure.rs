@@ -1,12 +1,11 @@
 //! Decides which diffs leave this host with a plan, and keeps the plan within the limit of an answer.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use mgmt_base::json::{json_size, to_json};
-use mgmt_engine::{Graph, Id};
+use mgmt_engine::Id;
 use mgmt_host::system::files::is_world_readable;
-use mgmt_resources::kinds::file::closed_path;
 use mgmt_resources::traits::Subject;
 use serde::Deserialize as _;
 
@@ -49,11 +48,6 @@ impl PlanReader {
             Self::Deployer => Disclosure::Summary,
         }
     }
-}
-
-/// What the modes on disk do not tell yet: the files and directories that the planned graph closes.
-pub(super) fn private_paths(planned: &Graph) -> BTreeSet<PathBuf> {
-    planned.vertices().iter().filter_map(|vertex| closed_path(&vertex.resource)).map(Path::to_owned).collect()
 }
 
 /// Every host that is asked sees the signed command, and could repeat it to the others. Such a member gets no diffs.

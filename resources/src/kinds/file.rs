@@ -42,7 +42,6 @@ use mgmt_engine::resource::{
 use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
-use mgmt_host::system::files::FileStamp;
 use mgmt_host::system::files::privacy::OTHERS_READ;
 use mgmt_host::system::packages::is_package_configuration;
 use mgmt_host::system::paths::resolver::{self, ResolveError, ResolvedEntry};
@@ -61,7 +60,6 @@ use crate::kinds::file::compared::ComparedContents;
 use crate::kinds::file::contents::{DesiredContents, SourceVersion};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::entry_ref::EntryRef;
-use crate::kinds::file::exposure::Exposed;
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::security::WantedSecurity;
@@ -456,7 +454,6 @@ impl Resource for FileResource {
         match &mut result {
             CheckResult::Converged => *self.flags.0.copied_source.lock() = source,
             CheckResult::Drifted(drift) => {
-                self.refuse_exposure(drift)?;
                 drift.has_same_source = source.is_some() && source == *self.flags.0.copied_source.lock();
             }
             CheckResult::Unknown(_) | CheckResult::Deferred(_) => {}
@@ -467,12 +464,7 @@ impl Resource for FileResource {
         {
             return Ok(CheckResult::Drifted(FileDrift::sync_pending(self)));
         }
-        if matches!(result, CheckResult::Converged)
-            && !self.desired.is_edit
-            && let Some(warning) = self.exposure_warning(self.keeps_records(context))?
-        {
-            return Ok(CheckResult::Deferred(warning));
-        }
+        let result = self.guard_exposure(result, self.keeps_records(context)).await?;
         forecast::after_package(&self.desired, &self.host, result, context)
     }
 
@@ -497,14 +489,7 @@ impl Resource for FileResource {
         if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| has_empty_source) {
             guard.set_had_files(&self.desired.path, false);
         }
-        if self.desired.is_edit {
-            return Ok(applied);
-        }
-        for path in &exposed_members {
-            self.host.safety.file_records.set_exposed(path, "", FileStamp::of(path));
-        }
-        let warning = exposed_members.first().map(|path| Exposed::PrivateSource.warning(path));
-        Ok(exposure::with_warning(applied, warning.or(self.exposure_warning(true)?)))
+        if self.desired.is_edit { Ok(applied) } else { self.warn_after_repair(applied, exposed_members).await }
     }
 }
 

@@ -40,7 +40,6 @@ use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::options::FileOptions;
 use crate::kinds::file::desired::{DesiredType, FILE_MODE, FileSpec};
 use crate::kinds::file::drift::FileDrift;
-use crate::kinds::file::exposure::with_warning;
 use crate::kinds::file::last_access::record_access;
 use crate::kinds::file::{FileResource, protected};
 
@@ -328,8 +327,8 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     }
 
     /// The same for the result of a repair.
-    pub(crate) fn warn_after_repair(&self, applied: Applied) -> Result<Applied, Fault> {
-        Ok(with_warning(applied, self.file.exposure_warning(true)?))
+    pub(crate) async fn warn_after_repair(&self, applied: Applied) -> Result<Applied, Fault> {
+        self.file.warn_after_repair(applied, Vec::new()).await
     }
 
     pub(crate) async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -2,10 +2,11 @@
 //!
 //! A repair that would add such contents fails. A file that already has them is repaired, and is a warning.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mgmt_engine::reason::{Deferral, Reason};
-use mgmt_engine::resource::{Applied, Fault};
+use mgmt_engine::resource::{Applied, CheckResult, Fault};
+use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::files::privacy::OTHERS_READ;
 use mgmt_host::system::files::{FileStamp, is_world_readable};
 
@@ -51,17 +52,51 @@ impl Exposed {
     }
 }
 
-/// Adds a warning to the result of a repair.
-pub(super) fn with_warning(applied: Applied, warning: Option<Deferral>) -> Applied {
-    match (applied, warning) {
-        (Applied::Changed { summary, .. }, Some(deferral)) => {
-            Applied::Deferred { deferral, done: Some(summary.into()) }
-        }
-        (applied, _) => applied,
-    }
-}
-
 impl FileResource {
+    /// Runs `work` on a thread that may block if a path is on a slow file system.
+    async fn off_worker<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        if !self.desired.slow {
+            return work(self);
+        }
+        let this = self.clone();
+        run_blocking(move || work(&this)).await?
+    }
+
+    /// Refuses a repair that would expose something. Turns an exposed file that is as declared into a warning.
+    pub(super) async fn guard_exposure(
+        &self,
+        result: CheckResult<FileDrift>,
+        keeps_records: bool,
+    ) -> Result<CheckResult<FileDrift>, Fault> {
+        self.off_worker(move |this| match result {
+            CheckResult::Drifted(drift) => this.refuse_exposure(&drift).map(|()| CheckResult::Drifted(drift)),
+            CheckResult::Converged if !this.desired.is_edit => {
+                Ok(this.exposure_warning(keeps_records)?.map_or(CheckResult::Converged, CheckResult::Deferred))
+            }
+            result => Ok(result),
+        })
+        .await
+    }
+
+    /// Adds a warning to the result of a repair, if the file or these members of its tree are exposed.
+    pub(super) async fn warn_after_repair(&self, applied: Applied, members: Vec<PathBuf>) -> Result<Applied, Fault> {
+        let warn = move |this: &Self| {
+            for path in &members {
+                this.host.safety.file_records.set_exposed(path, "", FileStamp::of(path));
+            }
+            Ok(members.first().map(|path| Exposed::PrivateSource.warning(path)).or(this.exposure_warning(true)?))
+        };
+        Ok(match (applied, self.off_worker(warn).await?) {
+            (Applied::Changed { summary, .. }, Some(deferral)) => {
+                Applied::Deferred { deferral, done: Some(summary.into()) }
+            }
+            (applied, _) => applied,
+        })
+    }
+
     /// What it writes that the site does not let all users read.
     fn private_contents(&self) -> Option<Exposed> {
         let desired = &*self.desired;
@@ -89,7 +124,7 @@ impl FileResource {
     }
 
     /// Fails if the repair would let all users read something for the first time.
-    pub(super) fn refuse_exposure(&self, drift: &FileDrift) -> Result<(), Fault> {
+    fn refuse_exposure(&self, drift: &FileDrift) -> Result<(), Fault> {
         let path = &self.desired.path;
         let writes =
             matches!(drift.repair, FileRepair::Write { .. }) && drift.differences.contains(&FileDifference::Contents);

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 
 use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 use rustix::io::Errno;
+use tokio::sync::SemaphorePermit;
 
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
 use mgmt_host::HostServices;
@@ -142,6 +143,9 @@ async fn try_repair(
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
+    // A new file and its directory stay open while it waits for a sync.
+    let creates_file = matches!(drift.repair, FileRepair::Write { .. }) && drift.replaced_file().is_none();
+    let permit = if creates_file && desired.durable { Some(host.fsync.open_file_permit().await) } else { None };
     let parent_dir = match drift.missing_parents {
         0 => ParentDir::open(desired)?,
         missing => parent_dir::create_parents(desired, missing, create_parent)?,
@@ -160,7 +164,7 @@ async fn try_repair(
     }
     match drift.repair {
         FileRepair::Write { remove_first, .. } => {
-            write_file(host, drift, parent_dir, remove_first, change, context).await
+            write_file(host, drift, (parent_dir, permit), remove_first, change, context).await
         }
         FileRepair::Link { remove_first } => write_link(host, drift, parent_dir, remove_first, change, context).await,
         FileRepair::Directory { remove_first } => {
@@ -176,7 +180,7 @@ async fn try_repair(
 async fn write_file(
     host: &HostServices,
     drift: &FileDrift,
-    parent_dir: ParentDir,
+    (parent_dir, permit): (ParentDir, Option<SemaphorePermit<'_>>),
     remove_first: bool,
     change: &Change<'_>,
     context: &ApplyContext,
@@ -186,8 +190,6 @@ async fn write_file(
     let replaces = drift.replaced_file();
     // An edit without a secret has parts that exist nowhere else.
     let is_own_version = !desired.is_edit || desired.sensitive;
-    // The file stays open while it waits for a sync.
-    let permit = if replaces.is_none() && desired.durable { Some(host.fsync.open_file_permit().await) } else { None };
     if is_simple_creation(drift)
         && let Some((file, length)) = with_version(drift, |version| unnamed::write_file(entry, version, &context.stop))?
     {

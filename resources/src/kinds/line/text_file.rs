@@ -71,7 +71,7 @@ impl<E: FileEdit + PartScope> Resource for TextPartResource<E> {
     }
 
     async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        self.0.warn_after_repair(self.0.apply(drift, context).await?)
+        self.0.warn_after_repair(self.0.apply(drift, context).await?).await
     }
 }
 

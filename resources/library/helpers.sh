@@ -101,7 +101,7 @@ wc() { output_of wc "$@"; }
 # Replaces a file with the standard input. It keeps its mode and owner, and is complete even after a power loss.
 write_file() {
   [ ! -e "$1" ] || cp -p "$1" "$1.new"
-  cat >"$1.new"
+  cat - >"$1.new"
   sync "$1.new"
   mv "$1.new" "$1"
 }

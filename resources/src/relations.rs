@@ -533,9 +533,9 @@ pub struct GraphPaths {
 impl GraphPaths {
     /// Where the paths led at some time after `since`. It is the same [`Arc`] as long as nothing has changed. Blocks.
     pub(crate) fn resolve(&self, host: &HostServices, since: Instant) -> Arc<ResolvedPaths> {
-        let Self { owned, filled, attributed, used, homes, users, links, .. } = self;
+        let Self { owned, filled, directories, attributed, used, homes, users, links, .. } = self;
         self.last_resolution.resolve(
-            DeclaredPaths { owned, filled, attributed, used, homes, users, links },
+            DeclaredPaths { owned, filled, directories, attributed, used, homes, users, links },
             host,
             since,
         )

@@ -218,6 +218,7 @@ pub fn run_and_verify(
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
                 agent.use_machine_settings();
+                agent.control.records.reserve_room_for_undo();
                 agent.add_removals(&mut graph);
                 agent.apply_graph(graph);
                 agent.follow_site(true);

@@ -130,11 +130,9 @@ never takes over another user's symlink, unless the resource declares that symli
 
 ## Permissions
 
-Without `mode`, an existing file keeps its permissions, but becomes executable if its source is. A new path gets:
-
-- the mode, owner and group that mgmt last saw there, if someone has deleted it;
-- for a copy, the source's permissions, minus write access for the group and others, except in a sticky directory;
-- otherwise 0644, or 0755 for a directory.
+Without `mode`, an existing file keeps its permissions, but becomes executable if its source is. A new file gets 0644,
+and a new directory 0755. A new copy gets its source's permissions, minus write access for the group and others, except
+in a sticky directory. If someone deletes a managed path, it comes back with the mode, owner and group that mgmt last saw.
 
 With `recurse`, an existing copy that has its world-writable source's permissions loses that write access too.
 
@@ -196,7 +194,7 @@ A purge keeps any path that another resource manages or uses, even through a sym
 `line`, a `user`'s home, mount points, `archive` directories, an `exec`'s `creates` path, and `source` and `fragments`
 files. A purge also keeps the unit files, drop-ins and symlinks of `svc` and `cron` resources.
 
-A directory with its own resource, such as `uploads/` in a purged document root, keeps its contents. To purge it too,
+A directory with its own resource, such as `uploads/` in a purged document root, keeps its contents, with their modes and owners. To purge it too,
 give that resource `recurse` and `purge`. Likewise, `purge` on a user's home, or on a directory inside it, deletes
 everything there that no resource declares, uses or copies.
 

@@ -22,6 +22,7 @@ const UNIT_FILE_BYTES_MAX: u64 = 64 << 10;
 pub(super) struct DeclaredPaths<'a> {
     pub(super) owned: &'a BTreeSet<PathBuf>,
     pub(super) filled: &'a BTreeMap<PathBuf, Vec<Arc<CopiedTree>>>,
+    pub(super) directories: &'a BTreeSet<PathBuf>,
     pub(super) attributed: &'a BTreeSet<PathBuf>,
     pub(super) used: &'a BTreeSet<PathBuf>,
     pub(super) homes: &'a BTreeSet<PathBuf>,
@@ -95,6 +96,8 @@ impl ResolvedPaths {
             paths.owned.insert(real.of_entry(path));
             paths.unit_files.extend(is_unit(path).then(|| (path.clone(), path.clone())));
         }
+        // A link to a directory stands for that directory.
+        paths.owned.extend(graph.directories.iter().map(|path| real.of_target(path)));
         for (path, trees) in graph.filled {
             paths.filled.entry(real.of_target(path)).or_default().extend_from_slice(trees);
         }

@@ -231,8 +231,7 @@ impl HostRecords {
     }
 
     pub(super) fn reserve_room_for_undo(&self) {
-        let store = self.host.safety.undo.as_ref().filter(|_| self.host.is_service);
-        if let Some(Err(error)) = store.map(|store| store.reserve_room()) {
+        if let Some(Err(error)) = self.host.safety.undo.as_ref().map(|store| store.reserve_room()) {
             tracing::warn!("cannot reserve disk space for undo: {error}");
         }
     }

@@ -262,6 +262,6 @@ fn private_sources_and_the_secrets_of_jobs_stay_private_and_a_held_purge_can_be_
 
     hosts["a"].sh("cd /srv/purged; touch $(seq 21)");
     hosts.expect(apply, 1, &["would remove 21 files", "sudo /var/lib/mgmt/.ssh/mgmt confirm"]);
-    hosts["a"].sh("/var/lib/mgmt/.ssh/mgmt confirm --yes");
+    hosts["a"].sh("/var/lib/mgmt/.ssh/mgmt confirm /srv/purged/ --yes");
     hosts.expect(apply, 0, &["1 changed"]);
 }

@@ -104,6 +104,15 @@ fn a_public_file_that_has_its_secret_is_a_warning_and_is_still_repaired() {
 }
 
 #[test]
+fn a_public_file_that_replaces_one_with_a_secret_becomes_private_again() {
+    let host = site_with_secret(WHOLE);
+    host.ok("apply .");
+    host.shell("echo edited >new; chmod 644 new; mv new conf");
+    host.ok("apply .");
+    assert!(host.read("conf").contains("hunter-4711") && modes(&host, "conf") == "600");
+}
+
+#[test]
 fn a_source_is_not_private_if_the_graph_is_no_more_readable() {
     let host = site_with_secret(COPY);
     host.write("conf", "old\n");

@@ -43,6 +43,21 @@ fn a_sensitive_file_gets_no_backup_and_is_not_held() {
 }
 
 #[test]
+fn an_archive_keeps_no_copy_of_a_sensitive_file_in_its_directory() {
+    let host = site(
+        "resources:
+  archive: [{path: app, source: app.tar}]
+  file: [{path: app/key, content: hunter-4711, sensitive: true}]",
+    );
+    for version in [1, 2] {
+        host.shell(&format!("echo {version} >member; tar cf app.tar member"));
+        host.ok("apply .");
+    }
+    assert_eq!(host.read("app/member") + &host.read("app/key"), "2\nhunter-4711");
+    assert_eq!(host.shell("grep -rl hunter-4711 state || true"), "");
+}
+
+#[test]
 fn without_undo_a_loss_needs_confirmation_unless_it_is_declared_or_revokes_access() {
     let host = site(
         "resources:

@@ -93,6 +93,20 @@ fn a_purge_enters_a_directory_with_its_own_resource_only_if_that_purges_too() {
 }
 
 #[test]
+fn a_purge_without_a_source_spares_a_directory_with_its_own_resource_even_behind_a_link() {
+    let host = site(
+        "resources:
+  file:
+  - {path: to/, state: exists, recurse: true, purge: true, mode: '0644', directory_mode: '0755'}
+  - {path: to/uploads/, state: exists}
+  - {path: link/, state: exists}",
+    );
+    host.shell("mkdir -p to/uploads to/data; ln -s to/data link; touch to/uploads/a to/data/b; chmod 660 to/*/*");
+    host.ok("apply .");
+    assert_eq!(modes(&host, "to/uploads/a to/data/b"), "660 660");
+}
+
+#[test]
 fn a_shared_directory_follows_the_tree_that_declares_its_mode() {
     let host = site(
         "resources:

@@ -247,14 +247,17 @@ impl Change<'_> {
     }
 
     /// Keeps the entry `name` of `directory`, which another program created at `path`, whatever the sensitivity of the
-    /// resource. The caller removes the entry afterwards.
+    /// resource. The caller removes the entry afterwards. Returns `false` if another resource makes the file sensitive.
     ///
     /// # Errors
     /// The entry cannot be kept.
-    pub fn keep_removed(&self, directory: BorrowedFd<'_>, name: &Path, path: &Path) -> io::Result<()> {
-        let store = self.safety.and_then(|safety| safety.undo.as_ref());
+    pub fn keep_removed(&self, directory: BorrowedFd<'_>, name: &Path, path: &Path) -> io::Result<bool> {
+        let store = self.safety.and_then(|safety| safety.undo_store(std::iter::once(path), UndoCopies::All));
         let store = store.ok_or_else(|| io::Error::other("there is no undo store"))?;
-        store.keep_removed((directory, name), path, self.undo.micros)
+        if store.is_secret(path) {
+            return Ok(false);
+        }
+        store.keep_removed((directory, name), path, self.undo.micros).map(|()| true)
     }
 
     /// Notes that mgmt wrote this version of a file, if that spares its backup later.

@@ -90,6 +90,12 @@ impl FileRecords {
         self.get(Fact::Written, path) == Some(stamp_text(version))
     }
 
+    /// Whether something has replaced the version that mgmt wrote, whose secret all users could not read.
+    pub fn was_private_before(&self, path: &Path, resource: &str, present: FileStamp) -> bool {
+        self.get(Fact::Written, path).is_some_and(|recorded| recorded != stamp_text(present))
+            && self.get(Fact::Exposed(resource), path).is_none()
+    }
+
     pub fn set_written(&self, path: &Path, version: Option<FileStamp>) {
         self.set(Fact::Written, path, version.map(stamp_text));
     }

@@ -206,11 +206,11 @@ impl<'a> OldTree<'a> {
         }
     }
 
-    /// Returns whether the entry still existed.
+    /// Returns whether the entry has a backup now. One that has gone, or is sensitive, has none.
     fn keep(&mut self, entry: TreeEntry<'_>) -> io::Result<bool> {
         let kept = self.change.keep_removed(entry.parent, entry.name, &self.path.join(entry.path));
         self.needed_directories.extend(entry.path.parent().map(Path::to_owned));
-        Ok(if_present(kept)?.is_some())
+        Ok(if_present(kept)? == Some(true))
     }
 
     /// It is probably a member of the old archive, so it is kept only where that costs no copy.
@@ -227,7 +227,7 @@ impl<'a> OldTree<'a> {
             None => self.keep(entry),
         };
         match kept {
-            Ok(existed) => self.removed.kept.extend(existed.then(|| entry.path.to_owned())),
+            Ok(is_kept) => self.removed.kept.extend(is_kept.then(|| entry.path.to_owned())),
             Err(error) => {
                 self.tolerate_loss(entry, &error)?;
                 self.removed.discarded.push(entry.path.to_owned());
@@ -257,7 +257,7 @@ impl<'a> OldTree<'a> {
         }
         // If `mgmt undo` brings back old members, the directory must not pass for the new version.
         if self.has_kept_members {
-            ignore_missing(self.change.keep_removed(top, Path::new(MARKER_FILE), &self.path.join(MARKER_FILE)))?;
+            if_present(self.change.keep_removed(top, Path::new(MARKER_FILE), &self.path.join(MARKER_FILE)))?;
         }
         // The marker sorts first. Without its manifest, it would stand for a tree of an earlier release.
         names.iter().try_for_each(|name| ignore_missing(unlinkat(top, name, AtFlags::empty()).map_err(Into::into)))

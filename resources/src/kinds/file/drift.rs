@@ -96,6 +96,8 @@ pub(crate) struct FileDrift {
     pub(super) ids: OwnerIds,
     /// For a missing entry: the permission bits of the last one at the path.
     pub(super) last_bits: Option<u32>,
+    /// Whether a file that all users can read has replaced a private one, so that the repair closes it again.
+    pub(super) closes_file: bool,
     pub(super) security: Option<Arc<WantedSecurity>>,
     /// How many directories above the path the repair creates.
     pub(super) missing_parents: usize,
@@ -220,6 +222,7 @@ impl FileDrift {
             host: host.clone(),
             ids,
             last_bits: None,
+            closes_file: false,
             security: None,
             missing_parents: 0,
             differences,
@@ -256,6 +259,9 @@ impl FileDrift {
     pub(super) fn final_bits(&self) -> u32 {
         match &self.present {
             Some(stat) if file_type(stat) == self.wanted_type() => match self.repair {
+                FileRepair::Write { .. } if self.closes_file => {
+                    self.desired.private_bits(rewritten_bits(&self.desired, self.ids, stat))
+                }
                 FileRepair::Write { .. } => rewritten_bits(&self.desired, self.ids, stat),
                 _ => wanted_bits(&self.desired, self.ids, stat),
             },

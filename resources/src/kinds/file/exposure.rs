@@ -72,7 +72,7 @@ impl FileResource {
         keeps_records: bool,
     ) -> Result<CheckResult<FileDrift>, Fault> {
         self.off_worker(move |this| match result {
-            CheckResult::Drifted(drift) => this.refuse_exposure(&drift).map(|()| CheckResult::Drifted(drift)),
+            CheckResult::Drifted(drift) => this.prevent_exposure(drift).map(CheckResult::Drifted),
             CheckResult::Converged if !this.desired.is_edit => {
                 Ok(this.exposure_warning(keeps_records)?.map_or(CheckResult::Converged, CheckResult::Deferred))
             }
@@ -123,22 +123,30 @@ impl FileResource {
         Ok(secrets.found_in(&contents).collect())
     }
 
-    /// Fails if the repair would let all users read something for the first time.
-    fn refuse_exposure(&self, drift: &FileDrift) -> Result<(), Fault> {
+    /// Fails if the repair would let all users read something for the first time, unless it can make a file private again.
+    fn prevent_exposure(&self, drift: FileDrift) -> Result<FileDrift, Fault> {
         let path = &self.desired.path;
         let writes =
             matches!(drift.repair, FileRepair::Write { .. }) && drift.differences.contains(&FileDifference::Contents);
         let Some(present) = drift.replaced_file().filter(|file| writes && file.st_mode & OTHERS_READ != 0) else {
-            return Ok(());
+            return Ok(drift);
         };
-        let Some(exposed) = self.private_contents() else { return Ok(()) };
+        let Some(exposed) = self.private_contents() else { return Ok(drift) };
         if drift.final_bits() & OTHERS_READ == 0 || !is_world_readable(path) {
-            return Ok(());
+            return Ok(drift);
         }
         let secrets = self.present_secrets()?;
         let has_secrets = !secrets.is_empty() && secrets.iter().all(|is_present| *is_present);
-        let reverts_edit = self.host.safety.file_records.was_exposed_before(path, self.writer(), present.into());
-        if has_secrets || reverts_edit { Ok(()) } else { Err(exposed.fault(path)) }
+        let records = &self.host.safety.file_records;
+        if has_secrets || records.was_exposed_before(path, self.writer(), present.into()) {
+            return Ok(drift);
+        }
+        // Somebody may have opened the present file already, so only a new one can be private.
+        let replaces_file = !self.desired.is_edit && !drift.writes_in_place();
+        if replaces_file && records.was_private_before(path, self.writer(), present.into()) {
+            return Ok(FileDrift { closes_file: true, ..drift });
+        }
+        Err(exposed.fault(path))
     }
 
     /// The warning for a file that is as declared, if all users can read its private contents.

@@ -247,7 +247,7 @@ impl TreeComparison<'_> {
         let has_other_attributes = self.others.decide_attributes_in(relative);
         let belongs_to_other = has_other_attributes
             || self.others.copy_with_attributes_into(relative)
-            || (self.source.is_some() && self.others.own(relative));
+            || ((self.source.is_some() || self.desired.purge) && self.others.own(relative));
         self.scope = TreeScope {
             purge: scope.purge && !self.others.need_all_of(relative),
             attributes: scope.attributes && !has_other_attributes,

@@ -1,3 +1,4 @@
+packages: [acl]
 prepare: mkdir /etc/shop; echo other >/etc/shop/other
 defaults:
   declare: {path: /etc/shop/password}
@@ -23,6 +24,9 @@ cases:
   before: touch /etc/shop/password
   declare: {length: 12}
   prints: root root 600 12
+- name: a default ACL does not open it
+  before: setfacl -d -m g:daemon:rw /etc/shop
+  prints: root root 600 32
 - name: a password that all can read
   before: echo secret >/etc/shop/password; chmod 644 /etc/shop/password
   expect: same

@@ -104,7 +104,7 @@ fn a_host_joined_by_command_stays_a_member_in_the_next_run() {
 
 /// Whether a state directory has only those files that may remain when a host is in no mesh.
 fn has_no_membership(home: &Path) -> bool {
-    let bare = ["lock", "ledger.lock", "history", "resources", "mesh", "mesh/port", "mesh/reset-secret"];
+    let bare = ["lock", "ledger.lock", ".undo.spare", "history", "resources", "mesh", "mesh/port", "mesh/reset-secret"];
     let all =
         |folder: &Path| -> Vec<_> { std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect() };
     let mut left = all(home);

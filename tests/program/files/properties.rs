@@ -125,7 +125,7 @@ fn nobody_gains_read_access_that_the_site_did_not_declare() {
                 files_below(&host.path("state")).into_iter().filter(|it| it.to_string_lossy().contains("undo")),
             );
             written.retain(|path| is_world_readable(path));
-            assert_eq!(written, [PathBuf::new(); 0], "{hide}, round {round}");
+            assert_eq!(written, Vec::<PathBuf>::new(), "{hide}, round {round}");
         }
     }
 }

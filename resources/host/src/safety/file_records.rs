@@ -209,7 +209,7 @@ mod tests {
         let values = Vec::from_iter(stored.iter().map(|link| link.read_link().unwrap()));
         assert_eq!(values, ["0 33 100640", "7 1800000000 5"].map(PathBuf::from));
         records.forget(path);
-        assert_eq!(paths_in(&state.path().join("files-1")).unwrap(), [PathBuf::new(); 0]);
+        assert_eq!(paths_in(&state.path().join("files-1")).unwrap(), Vec::<PathBuf>::new());
     }
 
     #[test]

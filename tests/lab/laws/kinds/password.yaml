@@ -1,4 +1,3 @@
-packages: [acl]
 prepare: mkdir /etc/shop; echo other >/etc/shop/other
 defaults:
   declare: {path: /etc/shop/password}

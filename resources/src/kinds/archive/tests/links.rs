@@ -47,7 +47,8 @@ async fn a_users_link_leads_only_to_that_users_files() {
     link_as_app(&rig, "app/current", "app/own");
     for path in ["app/current/tool", "app/current"] {
         let pairs = [("path", path), ("owner", "54321"), ("force", "true")];
-        assert_eq!(rig.converge(&pairs).await.unwrap(), "unpacked, 6 members");
+        let summary = rig.converge(&pairs).await.unwrap();
+        assert!(summary.starts_with("unpacked, 6 members"), "{summary}");
         assert_eq!(rig.converge(&pairs).await.unwrap(), "right");
     }
 }

@@ -89,9 +89,11 @@ fn a_full_state_disk_is_reported_and_repairs_continue() {
     });
     agent.wait_until("the refresh is not lost", || refreshed() > before);
     agent.wait_for_log("cannot save pending refreshes", 1);
+    assert_eq!(agent.stop(), 0);
+    // The backup has freed some of the reserve.
+    disk.fill();
     // A new run cannot start, and exits with the code for disk errors.
     ProgramOutput::run(&mut run("late")).expect_code(74).expect_text("No space left on device");
-    assert_eq!(agent.stop(), 0);
 }
 
 #[test]

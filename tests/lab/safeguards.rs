@@ -62,15 +62,19 @@ fn repairs_continue_on_a_full_disk() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(
         "mkdir /disk; mount -t tmpfs -o size=1m,mode=755 none /disk; mkdir /disk/state /var/lib/mgmt; mount --bind /disk/state /var/lib/mgmt; seq 60000 >/disk/a",
-        "resources: {file: [{for: n in range(40), path: '/srv/{{ n }}', content: right}, {path: /disk/a, content: right}]}",
+        "resources: {file: [{for: n in range(20), path: '/srv/{{ n }}', content: right}, {path: /disk/a, content: right}]}",
     );
     host.wait_until_right();
     let fill = "! cat /dev/zero >>/disk/full";
     // Only the undo store has space to give: its version is larger than the floor.
     host.sh(&format!("{fill}; printf wrong 1<>/disk/a"));
     host.wait_for("cat /disk/a", "right");
-    host.wait_for(&format!("mgmt undo /disk --forget; {fill}; echo wrong | tee /srv/[0-9]*; mgmt metrics | grep '^mgmt_history_missed_total [1-9]'"), "missed_total");
-    host.wait_for("cat /srv/[0-9]*", &"right".repeat(40));
+    // Together, the backups are larger than the reserve.
+    for _ in 0..5 {
+        host.sh(&format!("{fill}; for file in /srv/[0-9]*; do printf wrong 1<>$file; done"));
+        host.wait_for("cat /srv/[0-9]*", &"right".repeat(20));
+    }
+    host.wait_for("mgmt metrics | grep '^mgmt_history_missed_total [1-9]'", "missed_total");
     host.sh("rm /disk/full");
     host.wait_for("mgmt events --since 1h", "missed: ");
     assert!(host.sh("mgmt audit verify").contains("the history is incomplete"));

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use crate::safety::undo::copy::copy_entry;
 use crate::system::files::{if_present, ignore_missing, paths_in};
@@ -86,6 +86,8 @@ pub struct UndoStore {
     is_failing: AtomicBool,
     /// Files that may still hold a secret, although the resources that now write them are not sensitive.
     secret_paths: Mutex<BTreeSet<PathBuf>>,
+    /// Shared by the repairs that write a version. One that frees space on a full disk has it alone.
+    writers: RwLock<()>,
 }
 
 impl UndoStore {
@@ -114,6 +116,7 @@ impl UndoStore {
             has_grown: false.into(),
             is_failing: false.into(),
             secret_paths: Mutex::default(),
+            writers: RwLock::default(),
         }
     }
 

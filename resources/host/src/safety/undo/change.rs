@@ -186,11 +186,7 @@ impl<'a> UndoChange<'a> {
         let folder = store.directory.join(short_digest(origin.as_os_str().as_bytes()));
         let stored = folder.join(kept_name);
         let is_file = file_type == FileType::RegularFile;
-        let with_reserve = |bytes, write: &dyn Fn() -> io::Result<bool>| match write() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && store.use_reserve(bytes)? => write(),
-            result => result,
-        };
-        let create_folder = || with_reserve(0, &|| create_folder(&folder, origin));
+        let create_folder = || store.write_with_room(path, 0, || create_folder(&folder, origin));
         if self.exceeded_limit(size).is_some() {
             create_folder()?;
             store.keep_whole((directory, name), &stored, method)?;
@@ -205,7 +201,7 @@ impl<'a> UndoChange<'a> {
         }
         let form = if is_file { VersionForm::Copy } else { VersionForm::Complete };
         let version = NewVersion { stored, form, original: stat };
-        with_reserve(size, &|| copy_entry((directory, name), (CWD, &version.partial())).map(|_| true))?;
+        store.write_with_room(path, size, || copy_entry((directory, name), (CWD, &version.partial())))?;
         if !is_file {
             std::fs::rename(version.partial(), &version.stored)?;
         }

@@ -138,11 +138,47 @@ impl UndoStore {
         io::copy(&mut io::repeat(b' ').take(FLOOR_BYTES.0 - reserved), &mut file).map(drop)
     }
 
-    /// Gives up as much of that room as a version of this size needs. Returns whether there was enough.
-    pub(super) fn use_reserve(&self, bytes: u64) -> io::Result<bool> {
+    /// Calls `write`, which stores a version of `path` with this many bytes. On a full disk, it frees space and tries once more.
+    pub(super) fn write_with_room<T>(
+        &self,
+        path: &Path,
+        bytes: u64,
+        write: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let shared = self.writers.read();
+        let full = match write() {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => error,
+            result => return result,
+        };
+        drop(shared);
+        let _alone = self.writers.write();
+        let needed = bytes.saturating_add(REPAIR_OVERHEAD_BYTES);
+        let has_room = self.disk_space()?.available >= needed
+            || self.use_reserve(needed)?
+            || self.forget_superseded_edits(path, bytes)?;
+        if has_room { write() } else { Err(full) }
+    }
+
+    /// Gives up this much of the reserve. Returns whether there was enough.
+    fn use_reserve(&self, bytes: u64) -> io::Result<bool> {
         let Some(file) = if_present(File::options().write(true).open(self.reserve()))? else { return Ok(false) };
-        let left = file.metadata()?.len().checked_sub(bytes.saturating_add(REPAIR_OVERHEAD_BYTES));
+        let left = file.metadata()?.len().checked_sub(bytes);
         left.map_or(Ok(false), |left| file.set_len(left).map(|()| true))
+    }
+
+    /// Makes room for a version of `path` by removing repaired edits that are then not the newest version of their path,
+    /// so that recurring drift does not exhaust the store. Returns whether there were enough.
+    fn forget_superseded_edits(&self, path: &Path, bytes: u64) -> io::Result<bool> {
+        let versions = self.versions()?;
+        let mut seen_paths = HashSet::from([path]);
+        let superseded: Vec<_> = (versions.iter().rev())
+            .filter(|version| !seen_paths.insert(version.path.as_path()) && version.strayed_at.is_some())
+            .filter_map(|version| Some((version, version.blocks()?)))
+            .collect();
+        if superseded.iter().map(|(_, size)| size).sum::<u64>() < bytes.max(VERSION_BYTES_MIN) {
+            return Ok(false);
+        }
+        forget_oldest(superseded, bytes.saturating_add(REPAIR_OVERHEAD_BYTES), &|| true).map(|()| true)
     }
 
     fn reserve(&self) -> PathBuf {

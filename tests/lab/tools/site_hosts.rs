@@ -118,6 +118,7 @@ impl SystemdHost {
     pub(crate) fn wait_for(&self, line: &str, text: &str) {
         let mut output = String::new();
         let waited = wait_within(INSTALL_TIME_MAX, || {
+            assert!(!crate::tools::watchdog::is_overdue(), "`{line}` still does not print {text}, but:\n{output}");
             output = self.shell(&format!("export no_proxy='*'; {line}"));
             if !output.contains(text) {
                 delay_for(CHECK_INTERVAL);

@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
 use mgmt_testkit::wait::WAIT_MAX;
@@ -23,6 +24,7 @@ const TICK: Duration = Duration::from_secs(1);
 const CLEANUP_TIME_MAX: Duration = Duration::from_secs(180);
 
 static RUNNING_SETUPS: AtomicUsize = AtomicUsize::new(0);
+static OVERDUE_THREADS: Mutex<Vec<ThreadId>> = Mutex::new(Vec::new());
 
 /// Pauses the watchdogs during work that many tests may wait for, such as the first download of a root file system.
 pub(crate) struct SharedSetup(());
@@ -63,6 +65,11 @@ pub(crate) fn usual_duration(test: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds.parse().unwrap()))
 }
 
+/// Whether the test of this thread has exceeded its limit. A long wait then ends, with its own message.
+pub(crate) fn is_overdue() -> bool {
+    OVERDUE_THREADS.lock().unwrap().contains(&std::thread::current().id())
+}
+
 /// Watches the test of this thread until it is dropped.
 pub(crate) struct Watchdog {
     test: String,
@@ -82,9 +89,11 @@ impl Watchdog {
         let watched: PathBuf = Path::new("/proc").join(fs::read_link("/proc/thread-self").unwrap());
         let (end, ended) = mpsc::channel();
         let name = test.clone();
+        let test_thread = std::thread::current().id();
         let thread = std::thread::spawn(move || {
             let is_hung = outlasts(limit, &ended);
             if is_hung {
+                OVERDUE_THREADS.lock().unwrap().push(test_thread);
                 print_result(&format!("{name} did not end within {limit:?}: killing its processes"));
                 stop(&name, &watched, &ended);
             }

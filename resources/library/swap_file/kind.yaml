@@ -40,6 +40,7 @@ needs:
   programs: [mkswap, swapon, blkid]
   resources: [mount]   # they edit /etc/fstab too, and may bring its file system
 owns: [$p_path]
+backup: false
 writes: [/etc/fstab]
 watch:
   paths: [$p_path, /etc/fstab]

@@ -27,6 +27,8 @@ pub struct Manifest {
     pub needs: Needs,
     /// The paths of one resource alone.
     pub owns: Vec<String>,
+    /// Whether those files are copied before a change.
+    pub backup: bool,
     /// The paths that it changes and shares. `None` if the manifest names no paths at all, and so any may change.
     pub writes: Option<Vec<String>>,
     /// The files that other resources write only after it.

@@ -540,7 +540,7 @@ impl Resource for ScriptResource {
         if let Some(history) = history.as_mut().filter(|_| differences.is_missing) {
             history.note_recreation()?;
         }
-        let owned = self.paths(&self.kind.manifest.owns);
+        let owned = if self.kind.manifest.backup { self.paths(&self.kind.manifest.owns) } else { Vec::new() };
         let set = Box::pin(call.set(&differences.names, context));
         let rest = undo::recording(call, owned, context, self.kind.manifest.undo, set).await;
         self.kind.shared.note_change();

@@ -33,9 +33,6 @@ const RECORD_ENDING: &str = "earlier";
 /// Earlier releases pass over these records.
 const REFRESH_ENDING: &str = "refreshed";
 
-/// The largest private file of a script that gets a backup.
-const PRIVATE_BYTES_MAX: u64 = 16 << 20;
-
 /// Tells by its `kind[name]` and its paths whether an operator has paused a resource.
 pub type PauseTest<'a> = &'a (dyn Fn(&str, &[PathBuf]) -> bool + Sync);
 
@@ -120,15 +117,13 @@ pub(super) async fn recording<T>(
     set: impl Future<Output = Result<T, Fault>>,
 ) -> Result<T, Fault> {
     paths.retain(|path| path.is_symlink() || !path.is_dir());
-    let files = || paths.iter().filter_map(|path| path.symlink_metadata().ok());
     // A script may make secrets of its own, such as a password or a key.
     let is_private = call.arguments.iter().any(|argument| argument.value_type == ValueType::Secret)
-        || files().any(|file| file.mode() & OTHERS_READ == 0);
-    let for_undo = match is_private {
-        // A large private file is no configuration, but something like swap space.
-        true if !call.is_sensitive && files().all(|file| file.len() <= PRIVATE_BYTES_MAX) => UndoCopies::Private,
-        true => UndoCopies::Sensitive,
-        false => UndoCopies::by_sensitivity(call.is_sensitive),
+        || paths.iter().any(|path| path.symlink_metadata().is_ok_and(|file| file.mode() & OTHERS_READ == 0));
+    let for_undo = if is_private && !call.is_sensitive {
+        UndoCopies::Private
+    } else {
+        UndoCopies::by_sensitivity(call.is_sensitive)
     };
     let held_as = if call.arguments.iter().any(Argument::wants_absence) { None } else { context.id.as_ref() };
     let paths: Vec<_> = paths.into_iter().map(|path| (path, PathChange::ByProgram)).collect();

@@ -16,7 +16,7 @@ use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 /// The only version so far.
 const PROTOCOL: &str = "1";
 const TOP_KEYS: &str = "protocol summary notes example parameters needs owns writes precedes watch timeout read_only \
- serial undo predict refresh batch sees holds_data removal access";
+ serial backup undo predict refresh batch sees holds_data removal access";
 /// Keys that mean something in every resource.
 const TAKEN_NAMES: &str = "names meta hosts after order_after notify sensitive for when";
 /// The range of a poll or a timeout, in seconds.
@@ -189,6 +189,7 @@ impl ManifestReader<'_> {
                 None => Some(word),
             }),
             undo: self.flag(top, "undo") == Some(true),
+            backup: self.flag(top, "backup") != Some(false),
             predict: self.flag(top, "predict") == Some(true),
             refresh: self.flag(top, "refresh") == Some(true),
             holds_data: self.holds_data(root),

@@ -69,6 +69,12 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
         key_doc("needs.resources", "", "Resources to apply first, if declared: `KIND`, `KIND[NAME]` or `KIND[KEYS]`."),
         key_doc("owns", "", "Paths that no other resource may manage. They are watched and never purged."),
         key_doc(
+            "backup",
+            "`true`",
+            "Whether mgmt copies the files in `owns` before a change. Turn it off for contents of no value, such as \
+             swap space.",
+        ),
+        key_doc(
             "writes",
             "",
             "Shared paths that the script modifies. Without `owns` or `writes`, a plan shows a changing resource's \

@@ -70,7 +70,7 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
         key_doc("owns", "", "Paths that no other resource may manage. They are watched and never purged."),
         key_doc(
             "backup",
-            "`true`",
+            "true",
             "Whether mgmt copies the files in `owns` before a change. Turn it off for contents of no value, such as \
              swap space.",
         ),

@@ -138,25 +138,28 @@ impl UndoStore {
         io::copy(&mut io::repeat(b' ').take(FLOOR_BYTES.0 - reserved), &mut file).map(drop)
     }
 
-    /// Calls `write`, which stores a version of `path` with this many bytes. On a full disk, it frees space and tries once more.
+    /// Calls `write`, which stores a version of `path` with this many bytes. On a full disk, it frees space and tries again.
     pub(super) fn write_with_room<T>(
         &self,
         path: &Path,
         bytes: u64,
         write: impl Fn() -> io::Result<T>,
     ) -> io::Result<T> {
+        let is_full = |result: &io::Result<T>| result.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::StorageFull);
         let shared = self.writers.read();
-        let full = match write() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => error,
-            result => return result,
-        };
+        let first = write();
         drop(shared);
+        if !is_full(&first) {
+            return first;
+        }
         let _alone = self.writers.write();
+        // Another repair may have freed enough meanwhile.
+        let second = write();
         let needed = bytes.saturating_add(REPAIR_OVERHEAD_BYTES);
-        let has_room = self.disk_space()?.available >= needed
-            || self.use_reserve(needed)?
-            || self.forget_superseded_edits(path, bytes)?;
-        if has_room { write() } else { Err(full) }
+        if is_full(&second) && (self.use_reserve(needed)? || self.forget_superseded_edits(path, bytes)?) {
+            return write();
+        }
+        second
     }
 
     /// Gives up this much of the reserve. Returns whether there was enough.

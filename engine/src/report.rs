@@ -126,6 +126,9 @@ pub struct VertexDetails {
     pub deferred_refresh: bool,
     /// Number of repairs and refreshes since it entered the graph.
     pub changes: u64,
+    /// Whether it was OK at its last check, and is busy only because others keep changing it, as an application does in
+    /// a managed directory.
+    pub is_keeping_up: bool,
 }
 
 impl VertexDetails {

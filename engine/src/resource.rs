@@ -118,6 +118,9 @@ pub struct ResourceTraits {
     /// Whether the check covers everything that the repair does. If so, a check that passes after a failed repair
     /// proves that the resource is OK. If not, the resource stays [unfinished](Reason::Unfinished).
     pub check_is_proof: bool,
+    /// Whether a change counts only when the next check has confirmed it, as the start of a service does. That check may
+    /// be [not ready](CheckResult::not_ready_for) for a while. If it fails, the change has failed.
+    pub confirms_changes: bool,
     /// Whether the check runs other programs, which may trigger the resource's own watch.
     pub check_starts_processes: bool,
     /// How a plan describes [`Resource::refresh`], such as `would be restarted`. `None` if a refresh changes nothing.
@@ -162,6 +165,7 @@ impl ResourceTraits {
     pub const DEFAULT: Self = Self {
         check_effect: CheckEffect::Compares,
         check_is_proof: false,
+        confirms_changes: false,
         check_starts_processes: false,
         planned_refresh: None,
         passes_refresh: false,

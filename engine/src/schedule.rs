@@ -227,6 +227,8 @@ pub struct Schedule {
     reports: Vec<Report>,
     pending_refreshes: BTreeSet<Id>,
     pending_refreshes_version: u64,
+    /// See [`ScheduledVertex::is_resting`].
+    resting: Vec<VertexTicket>,
     failed_repairs: FailedRepairs,
     mutant: Option<RepairMutant>,
     /// The slots whose checks were slowed because they wake themselves.
@@ -278,6 +280,7 @@ impl Schedule {
             reports: Vec::new(),
             pending_refreshes: BTreeSet::new(),
             pending_refreshes_version: 0,
+            resting: Vec::new(),
             failed_repairs: FailedRepairs::default(),
             mutant: None,
             echoing: BTreeSet::new(),
@@ -304,6 +307,7 @@ impl Schedule {
     pub fn step(&mut self, event: ScheduleEvent, now: Moment) {
         match event {
             ScheduleEvent::Raised(ticket) if self.delays_echo(ticket, now) => {}
+            ScheduleEvent::Raised(ticket) if self.resting.contains(&ticket) => {}
             ScheduleEvent::Raised(ticket) => self.raise(ticket, Cause::Drift, now),
             ScheduleEvent::Reopened(ticket) => self.reopen(ticket, now),
             ScheduleEvent::Polled(ticket) if self.is_current(ticket) => {

@@ -1,19 +1,19 @@
 //! How a change to a host is applied, verified, and then kept or rolled back. Deploys, `mgmt apply --agent` and
 //! `mgmt apply --ssh` share it.
 //!
-//! [`machine`] decides the order of the steps, and [`verification`] decides whether the host is healthy. Both are pure.
-//! A *front end* saves the state of its change, switches between sites, and tests the operator's login: `deploy` is
-//! one, and `handover` is the other. `run/changes` executes the steps that they have in common.
+//! This folder has the decisions: [`machine`] orders the steps, [`baseline`] says what is excused, and [`verification`]
+//! says whether the host is healthy. `run/changes` executes them.
 
 pub mod account_changes;
+pub mod baseline;
 pub mod checks;
+pub mod consent;
 pub mod directory;
-pub mod effects;
-pub(crate) mod failing_services;
 pub mod login_groups;
 pub mod machine;
 pub mod notes;
 pub mod rescue;
 pub mod rescue_timer;
+pub mod risks;
 pub mod unloaded_files;
 pub mod verification;

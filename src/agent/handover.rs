@@ -7,18 +7,17 @@
 //! From then on, the agent verifies the change and owns every deadline. The command only shows events and progress, and
 //! relays the operator's answers, so it may disconnect at any time.
 //!
-//! [`sent`] does the same for `mgmt apply --ssh`, on a host without an agent.
+//! This folder has the messages and the stored state, which `mgmt apply --ssh` shares. `run/changes` executes both.
 
 pub(crate) mod admission;
+pub mod answers;
 pub(crate) mod applies;
 pub mod copy;
 pub mod history;
 pub(crate) mod installed_site;
 pub mod open_apply;
-pub mod sent;
 pub(crate) mod site_directory;
 pub(crate) mod site_policy;
-pub(crate) mod steps;
 pub mod store;
 pub mod terms;
 pub mod version;

@@ -8,6 +8,8 @@ pub mod content_hash;
 pub mod deploy;
 mod drain;
 pub mod exchange;
+pub mod git_checkout;
+mod graph_choice;
 pub mod handover;
 pub mod kinds;
 pub mod obeyed_site;

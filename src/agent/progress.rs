@@ -135,6 +135,7 @@ mod tests {
             fault: None,
             deferred_drift: None,
             deferred_refresh: false,
+            is_keeping_up: false,
             changes: 0,
         };
         let mut snapshot = EngineSnapshot {

@@ -4,7 +4,7 @@
 //! module must not know how a resource, the engine or the socket works.
 
 mod changes;
-mod control_handler;
+mod control;
 mod deploys;
 mod engine_start;
 pub mod event_reporter;
@@ -18,12 +18,14 @@ mod operator_inputs;
 mod pauses;
 mod records;
 mod reload;
+mod running_graph;
 mod shutdown;
 pub mod signals;
 mod site_switch;
 mod site_watch;
 mod whole_input;
 
+pub use changes::front::ssh::{SentApply, SentRun, SentTerms, applied_site};
 pub use records::state_files;
 
 use std::collections::BTreeSet;
@@ -55,7 +57,6 @@ use mgmt_site::assemble::{GraphSite, PartSummary};
 
 use crate::exchange::{ExchangeReport, ExchangeState, semaphores};
 use crate::handover::applies::LocalApplies;
-use crate::handover::steps::{HandoverStep, Handovers};
 use crate::prune::{LedgerFile, Pruner, RemnantList};
 use crate::run::site_watch::SiteWatch;
 use crate::run::site_watch::source_code::{CodeFollower, next_code_event};
@@ -63,13 +64,14 @@ use crate::run_result::{RunEnding, RunResult};
 use crate::service::index::{HostIndex, REMOVAL_PLACE};
 use crate::settings::RunSettings;
 
+use crate::change::rescue::{Rescue, RescuedService};
 use crate::deploy::agent_state::HostDeploys;
-use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
-use crate::handover::sent::{SentApply, keep_interrupted_apply};
+use crate::graph_choice::GraphChoice;
 use crate::handover::store::ApplyRoute;
 use crate::service::pending_refreshes::{PendingRefreshFile, RefreshOwner};
-use changes::sent::SentChange;
-use control_handler::AgentControlHandler;
+use changes::front::agent::AgentApplies;
+use changes::front::ssh::keep_interrupted_apply;
+use control::ControlServer;
 use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
 use exchange::AgentExchange;
@@ -77,7 +79,9 @@ use file_watches::wait_for_earlier_events;
 use loading::{GraphCause, LoadedGraph, agent_conflicts, at_source, first_load};
 use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
+use running_graph::RunningGraph;
 use signals::{ProcessSignals, SignalRequest};
+use site_switch::SiteSwitchRequest;
 
 /// After this time without work, the events of all repairs have arrived.
 const SETTLED_IDLE_TIME: Duration = Duration::from_secs(1);
@@ -183,6 +187,7 @@ pub fn run_and_verify(
         Some(apply) => apply.attach(host)?,
         None => runtime.block_on(LocalApplies::open(&mut settings, host))?,
     };
+    let own_graph = GraphChoice::of(&settings);
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let mut site = settings.source.open();
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
@@ -195,9 +200,6 @@ pub fn run_and_verify(
     let graph = graph.transpose()?;
     if let Some(graph) = &graph {
         runtime.block_on(agent_conflicts::refuse_conflicts(graph, &settings))?;
-        if let Some(apply) = &sent_apply {
-            apply.compare_declarations(&graph.graph);
-        }
     }
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(
@@ -206,30 +208,30 @@ pub fn run_and_verify(
             Arc::clone(host),
             program_start,
             exchange_state,
-            (deploys, applies),
+            (own_graph, deploys, applies),
             pruner,
         )?;
         agent.start_operator_inputs().await;
         agent.follow_source_code();
-        let sent = sent_apply.and_then(|apply| SentChange::open(apply, &agent.control));
+        let sent = sent_apply.zip(graph.as_ref()).and_then(|(apply, it)| apply.open_change(&agent.running, &it.graph));
         match graph {
             Some(mut graph) => {
                 agent.exchange.follow(&mut graph);
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
                 agent.use_machine_settings();
-                agent.control.records.reserve_room_for_undo();
+                agent.running.records.reserve_room_for_undo();
                 agent.add_removals(&mut graph);
                 agent.apply_graph(graph);
                 agent.follow_site(true);
             }
             None => agent.start_service().await?,
         }
-        agent.deploy_tasks = agent.control.start_deploy_tasks();
         if sent.is_none() {
-            agent.deploy_tasks.spawn(changes::run_applies(Arc::clone(&agent.control)));
+            agent.start_change_tasks();
         }
-        agent.deploy_tasks.spawn(close_new_graph_windows(Arc::clone(&agent.control)));
+        agent.deploy_tasks.spawn(close_new_graph_windows(Arc::clone(&agent.running), Arc::clone(&agent.applies)));
+        agent.upkeep.spawn(event_reporter::record_crashes(Arc::clone(&agent.running)));
         agent.ask_guards_regularly();
         agent.probe_remnants_regularly();
         agent.reboot_on_request();
@@ -250,7 +252,10 @@ struct Agent {
     host: Arc<HostServices>,
     program_start: Instant,
     engine: Arc<Engine>,
-    control: Arc<AgentControlHandler>,
+    running: Arc<RunningGraph>,
+    deploys: Arc<HostDeploys>,
+    applies: Arc<LocalApplies>,
+    control: Arc<ControlServer>,
     socket: Option<ControlSocket>,
     signals: ProcessSignals,
     refresh_file: PendingRefreshFile,
@@ -268,7 +273,6 @@ struct Agent {
     mesh: Option<Mesh>,
     mesh_requests: mpsc::Receiver<MeshStartRequest>,
     site_switches: mpsc::Receiver<SiteSwitchRequest>,
-    handover_steps: mpsc::Receiver<HandoverStep>,
     deploy_tasks: tokio::task::JoinSet<()>,
     exchange: AgentExchange,
     mesh_wait: MeshConvergenceWait,
@@ -301,7 +305,7 @@ impl Agent {
         host: Arc<HostServices>,
         program_start: Instant,
         exchange_state: ExchangeState,
-        ((deploys, site_switches), applies): ((HostDeploys, mpsc::Receiver<SiteSwitchRequest>), Arc<LocalApplies>),
+        (own_graph, deploys, applies): (GraphChoice, Arc<HostDeploys>, Arc<LocalApplies>),
         pruner: Pruner,
     ) -> Result<Self, Failure> {
         let runtime = &Handle::current();
@@ -312,23 +316,23 @@ impl Agent {
         let (start_requests, mesh_requests) = mpsc::channel(1);
         let mark = settings.mesh.as_ref().and_then(|mesh| mesh.mark.clone());
         let mesh_control = MeshControl::new(MeshHandle::from_host_extensions(&host), mark, start_requests);
-        let (steps, handover_steps) = mpsc::channel(1);
-        let control = start_engine(
+        let (switches, site_switches) = mpsc::channel(1);
+        let running = start_engine(
             &mut settings,
             &host,
             &refresh_file,
             Arc::clone(&exchange_report),
             mesh_control,
-            (deploys, Handovers::new(steps), applies),
+            (own_graph, switches),
             pruner,
         )?;
-        let engine = Arc::clone(&control.engine);
+        let engine = Arc::clone(&running.engine);
         let mesh_wait = MeshConvergenceWait::start(&mut settings, &host, engine.subscribe_state(), runtime);
         semaphores::provide_to_engine(&engine, MeshHandle::from_host_extensions(&host), runtime.clone());
         let socket = settings.serve_control.then(|| ControlSocket::open(settings.state.directory())).transpose();
-        if control.deploys.applies_versions {
+        if deploys.applies_versions {
             // Until now, `mgmt obey` had no socket through which to announce its file.
-            control.deploys.read_obedience()?;
+            deploys.read_obedience()?;
         }
         Ok(Self {
             socket: socket.map_err(|error| operation_failure("open the control socket", &error))?,
@@ -339,12 +343,15 @@ impl Agent {
             part: None,
             _whole_graph: None,
             operator: OperatorInputs::default(),
-            upkeep: control.records.start_upkeep(settings.hostname.clone()),
+            upkeep: running.records.start_upkeep(settings.hostname.clone()),
             settings,
             host,
             program_start,
             engine,
-            control,
+            control: Arc::new(ControlServer::new(&running, &deploys, &applies)),
+            running,
+            deploys,
+            applies,
             signals,
             refresh_file,
             site,
@@ -353,7 +360,6 @@ impl Agent {
             mesh: None,
             mesh_requests,
             site_switches,
-            handover_steps,
             deploy_tasks: tokio::task::JoinSet::new(),
             exchange: AgentExchange::new(exchange_state, exchange_report),
             mesh_wait,
@@ -364,29 +370,42 @@ impl Agent {
         })
     }
 
+    /// Starts the tasks that execute deploys and `mgmt apply --agent`.
+    fn start_change_tasks(&mut self) {
+        let prefix = self.settings.host_directory.parent().map(Into::into).unwrap_or_default();
+        let host_dir = mgmt_base::host_dir::HostDir { hostname: self.settings.hostname.clone(), prefix };
+        let program = self.settings.service.as_ref().map(|start| start.program.path().to_owned());
+        let rescue = program.and_then(|program| RescuedService::of_this_process(host_dir, program)).map(Rescue::Agent);
+        deploys::start_tasks(&mut self.deploy_tasks, &self.control.planner, rescue.clone());
+        let running = Arc::clone(&self.running);
+        let retry_restores = Arc::clone(&self.deploys.wake_follower);
+        self.deploy_tasks
+            .spawn(AgentApplies { running, applies: Arc::clone(&self.applies), rescue, retry_restores }.run());
+    }
+
     /// Gives the engine a new graph.
     fn apply_graph(&mut self, loaded: LoadedGraph) {
         let LoadedGraph { cause, mut graph, exchange, exports_version, declares_name, problems, .. } = loaded;
         self.site_watch.guard_sources((&graph, &loaded.relations), &self.site, &self.settings);
-        let source = self.control.applies.source_of(|| self.site.paths());
+        let source = self.applies.source_of(|| self.site.paths());
         let places = loaded.places.into_iter().map(|place| at_source(place, source.as_ref()));
         let places = places.chain(std::iter::repeat_with(|| REMOVAL_PLACE.to_owned()));
         let index = HostIndex::new(&graph, loaded.relations.into_iter().zip(places), &exchange);
-        self.control.drainer.follow_graph(&graph, &index, &exchange.health_entries, cause == GraphCause::FileRead);
+        self.running.drainer.follow_graph(&graph, &index, &exchange.health_entries, cause == GraphCause::FileRead);
         let part = loaded.part.as_ref().map(|part| part.cut_from(&graph));
         self.part = loaded.part.map(|part| part.summary);
         self.has_graph = true;
         self.notify_ready();
         self.exchange.set_problems(&problems);
-        self.control.set_graph_warnings(&problems, source.as_ref());
+        self.control.grader.set_graph_warnings(&problems, source.as_ref());
         self.share(exchange, cause);
         let pending_refreshes = self.announce_graph(cause, declares_name.then(|| graph.name()), &graph, part.as_ref());
         self._whole_graph = part.map(|part| std::mem::replace(&mut graph, part));
         let changes_host = cause == GraphCause::FileRead && !graph.vertices().is_empty() && !self.host.noop;
-        if changes_host && self.control.applies.store.route != ApplyRoute::Ssh {
+        if changes_host && self.applies.store.route != ApplyRoute::Ssh {
             keep_interrupted_apply(&self.settings.host_directory).unwrap_or_else(|failure| tracing::warn!("{failure}"));
         }
-        let difference = self.control.pauses.with_new_graph(index, || match cause {
+        let difference = self.running.pauses.with_new_graph(index, || match cause {
             GraphCause::InputsChanged => self.engine.update(graph),
             GraphCause::FileRead => self.engine.replace(graph, &pending_refreshes),
         });
@@ -412,20 +431,20 @@ impl Agent {
                 }
             };
         self.note_graph_start(cause);
-        self.control.load_failed_repairs();
+        self.running.load_failed_repairs();
         if cause == GraphCause::FileRead {
-            *self.control.awaits_quiet_site.lock() = false;
+            self.running.load.awaits_quiet_site.store(false, std::sync::atomic::Ordering::Relaxed);
             crate::service::unfinished::warn_of_edits(&self.engine.failed_repairs(), graph);
         }
         if cause == GraphCause::FileRead && !self.settings.exit_when_converged {
             let size = counted(graph.vertices().len() as u64, "resource");
-            self.control.records.note("graph", format!("{} with {size}", self.settings.options.file));
+            self.running.records.note("graph", format!("{} with {size}", self.settings.options.file));
         }
         pending_refreshes
     }
 
     fn note_new_graph(&self, cause: GraphCause, difference: &GraphDiff) {
-        self.control.guards.graph_changed.notify_one();
+        self.control.grader.guards.graph_changed.notify_one();
         let (kept, replaced) = (difference.kept(), difference.replaced());
         let (added, removed) = (difference.added(), difference.removed());
         if cause == GraphCause::FileRead && kept + replaced > 0 {
@@ -441,7 +460,7 @@ impl Agent {
     }
 
     fn open_new_graph_window(&self, difference: &GraphDiff) {
-        let records = &self.control.records;
+        let records = &self.running.records;
         let is_switching = records.is_switching.load(std::sync::atomic::Ordering::Relaxed);
         // `mgmt recheck` loads the same graph again, and what it finds is drift.
         if !is_switching && difference.kept() == difference.vertices.len() {
@@ -460,10 +479,10 @@ impl Agent {
     }
 
     fn note_graph_start(&mut self, cause: GraphCause) {
-        *self.control.graph_started.lock() = Clock::wall();
+        *self.running.load.started.lock() = Clock::wall();
         // Resources that arrive from other hosts before the first convergence belong to the same start.
         if cause == GraphCause::FileRead || self.graph_start.is_reported {
-            let (changes, failures) = (self.control.counters.changes(), self.control.counters.failures());
+            let (changes, failures) = (self.running.counters.changes(), self.running.counters.failures());
             self.graph_start = GraphStart { changes, failures, started_at: Instant::now(), is_reported: false };
         }
     }
@@ -499,7 +518,7 @@ impl Agent {
                     self.timed_out = true;
                     return;
                 }
-                input = self.operator.next(&self.control) => {
+                input = self.operator.next(&self.running, &self.control.status) => {
                     if self.handle_operator_input(input).await.is_break() {
                         return;
                     }
@@ -514,8 +533,8 @@ impl Agent {
                 () = self.exchange.changed() => convergence_logged &= !self.apply_known_exports(),
                 () = self.exchange.source_changed() => self.publish_changed_sources().await,
                 () = sleep_until_some(exchange_deadline), if converged => {}
-                _ = engine_state.changed() => self.settle_soon(self.control.pruner.has_removals()),
-                () = self.control.pruner.news(), if self.settles_at.is_none() => self.settle_soon(true),
+                _ = engine_state.changed() => self.settle_soon(self.running.pruner.has_removals()),
+                () = self.running.pruner.news(), if self.settles_at.is_none() => self.settle_soon(true),
                 () = sleep_until_some(ledger_time) => self.keep_ledger(),
                 () = self.mesh_wait.changed() => {
                     if self.settings.exit_when_converged && self.mesh_wait.failure_reason().is_some() {
@@ -528,7 +547,6 @@ impl Agent {
                 }
                 Some((instruction, reply)) = self.mesh_requests.recv() => drop(reply.send(self.join_mesh(instruction))),
                 Some(request) = self.site_switches.recv() => convergence_logged &= !self.serve_switch(request).await,
-                Some(step) = self.handover_steps.recv() => convergence_logged &= !self.serve_handover(step).await,
                 () = serve_next_request(&mut self.socket, &self.control) => {}
                 _ = progress_timer.tick(), if state == EngineState::Working => self.show_progress(),
             }
@@ -571,7 +589,7 @@ impl Agent {
     /// A repair may have mounted the disk that another resource has lacked. Returns whether one is checked again.
     fn retry_unmounted(&mut self) -> bool {
         self.engine.flush();
-        let counters = &self.control.counters;
+        let counters = &self.running.counters;
         if counters.failures() == 0
             || std::mem::replace(&mut self.changes_at_retry, counters.changes()) == counters.changes()
         {
@@ -586,12 +604,12 @@ impl Agent {
     /// Whether the graph is still converged when the events of the last repairs have arrived. A repair may have undone
     /// an earlier one.
     async fn is_settled(&self) -> bool {
-        if self.control.counters.changes() == 0 || self.settings.idle_time >= SETTLED_IDLE_TIME {
+        if self.running.counters.changes() == 0 || self.settings.idle_time >= SETTLED_IDLE_TIME {
             return true;
         }
         let changes = || {
             self.engine.flush();
-            self.control.counters.changes()
+            self.running.counters.changes()
         };
         // A repair during the wait has events of its own, which may still be in transit.
         for _ in 0..SETTLE_ROUNDS_MAX {
@@ -623,7 +641,7 @@ impl Agent {
 
     fn log_converged(&mut self) {
         self.engine.flush();
-        let health = self.control.health();
+        let health = self.control.grader.health_facts();
         self.graph_start.is_reported = true;
         self.notify_status();
         let GraphStart { changes, failures, started_at, .. } = self.graph_start;
@@ -649,8 +667,8 @@ impl Agent {
             "{}converged after {millis:.1} ms: {}, {}, {}{remarks}",
             if verdict(&health, Consumer::Run).is_stuck() { "not " } else { "" },
             counted(self.engine.graph_size().1 as u64, "resource"),
-            counted(self.control.counters.changes() - changes, "change"),
-            counted(self.control.counters.failures() - failures, "failure")
+            counted(self.running.counters.changes() - changes, "change"),
+            counted(self.running.counters.failures() - failures, "failure")
         );
     }
 
@@ -670,14 +688,14 @@ impl Agent {
 }
 
 /// Once a new graph has nothing left to do, further differences are drift.
-async fn close_new_graph_windows(control: Arc<AgentControlHandler>) {
+async fn close_new_graph_windows(running: Arc<RunningGraph>, applies: Arc<LocalApplies>) {
     loop {
-        control.records.new_graph.opened.notified().await;
-        control.wait_until_idle().await;
-        control.engine.flush();
+        running.records.new_graph.opened.notified().await;
+        running.wait_until_idle().await;
+        running.engine.flush();
         // An apply closes the window itself, because it also ends pauses.
-        if control.applies.open_apply().is_none_or(|open| open.applied.is_some()) {
-            control.records.new_graph.close();
+        if applies.open_apply().is_none_or(|open| open.applied.is_some()) {
+            running.records.new_graph.close();
         }
     }
 }
@@ -699,7 +717,7 @@ async fn sleep_until_some(moment: Option<Instant>) {
 }
 
 /// Answers the next request on the control socket. Never returns without a socket.
-async fn serve_next_request(socket: &mut Option<ControlSocket>, control: &Arc<AgentControlHandler>) {
+async fn serve_next_request(socket: &mut Option<ControlSocket>, control: &Arc<ControlServer>) {
     match socket {
         Some(socket) => {
             let control = Arc::clone(control);

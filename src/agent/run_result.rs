@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mgmt_base::failure::Exit;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, verdict};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
@@ -103,6 +104,14 @@ impl RunResult {
     }
 
     /// Whether the run came to its end, and nothing stays wrong.
+    pub fn exit(&self, is_detailed: bool) -> Exit {
+        if self.ending == RunEnding::TimedOut {
+            return Exit::TimedOut;
+        }
+        let has_changes = self.count(&[VertexState::Changed, VertexState::WouldChange]) > 0;
+        Exit::from_result(!self.is_success(), has_changes, is_detailed)
+    }
+
     pub fn is_success(&self) -> bool {
         self.ending == RunEnding::Finished && !self.is_stuck
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use mgmt_agent::change::consent::LockoutRule;
 use mgmt_agent::change::machine::FailureDecision;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
@@ -116,6 +117,22 @@ pub trait Console: Sync {
 pub fn lockout_refusal(lockout: &str) -> Failure {
     let failure = Failure::new(Exit::Graph, format!("nothing was changed: {}", Escaped(lockout)));
     failure.with_hint("If that is intended, add --accept-lockout")
+}
+
+/// Applies the rule to the hosts that a plan would lock the operator out of, each with the reason. Returns whether the
+/// operator has confirmed a lockout.
+pub(crate) fn check_lockouts(
+    lockouts: &[(&str, &str)],
+    rule: LockoutRule,
+    console: &dyn Console,
+) -> Result<bool, Failure> {
+    match (lockouts.first(), rule) {
+        (None, _) | (_, LockoutRule::Proceed) => Ok(false),
+        (Some(_), LockoutRule::Ask) => {
+            lockouts.iter().try_for_each(|(host, _)| console.confirm_lockout(host)).map(|()| true)
+        }
+        (Some((host, why)), LockoutRule::Refuse) => Err(lockout_refusal(&format!("on {host}, {why}"))),
+    }
 }
 
 /// Equal lines are shown once, with the names of all their hosts.

@@ -14,6 +14,7 @@ mod steps;
 
 use std::collections::BTreeSet;
 
+use mgmt_agent::change::consent::LockoutRule;
 use mgmt_base::control::members::MemberList;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
@@ -91,7 +92,9 @@ pub fn run(args: &EnrollArgs, console: &dyn Console) -> Result<Exit, Failure> {
     }
     let count = candidates.iter().filter(|candidate| candidate.steps.has_work()).count();
     // A script only gets the plan's warning: a site often closes the account with which its hosts are enrolled.
-    if !lockouts.is_empty() && !args.accept_lockout && !args.yes && console.can_ask() {
+    if !lockouts.is_empty()
+        && LockoutRule::of(args.accept_lockout, !args.yes && console.can_ask(), false) == LockoutRule::Ask
+    {
         lockouts.iter().try_for_each(|host| console.confirm_lockout(host))?;
     } else if count > 0 {
         console.confirm(&format!("Enroll {} in {}?", counted(count as u64, "host"), site.description()), args.yes)?;

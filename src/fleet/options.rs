@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use mgmt_agent::change::consent::Consent;
 use mgmt_agent::deploy::signed::manifest::StopAfter;
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::time::parse_seconds;
@@ -250,8 +251,16 @@ pub struct ApplyVerificationArgs {
 }
 
 impl ApplyVerificationArgs {
-    /// Whether a failed change is rolled back. `is_prompted` is whether the operator confirms the plan at a terminal.
-    pub const fn rolls_back(&self, is_prompted: bool) -> bool {
-        self.rollback || (is_prompted && !self.no_rollback)
+    /// `needs_prompt` tells whether the plan has anything to confirm.
+    pub const fn consent(&self, can_ask: bool, needs_prompt: bool) -> Consent {
+        let is_prompted = can_ask && needs_prompt;
+        Consent {
+            can_ask,
+            is_prompted,
+            rolls_back: self.rollback || (is_prompted && !self.no_rollback),
+            accepts_lockout: self.accept_lockout,
+            soak: self.soak,
+            runs_checks: !self.no_checks,
+        }
     }
 }

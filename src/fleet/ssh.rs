@@ -79,7 +79,8 @@ impl SurveyedHost {
 
     /// Takes the lock of the host, and surveys it again: another operator may have changed it meanwhile.
     pub(crate) fn lock(&mut self, wait: Duration) -> Result<(), Setback> {
-        let recovered: Option<ApplyOutcome> = self.worker.ask(&WorkerRequest::Lock { wait })?;
+        let recovered: Option<ApplyOutcome> =
+            self.worker.ask(&WorkerRequest::Lock { wait, operator: operator_address() })?;
         if let Some(outcome) = recovered.filter(|outcome| outcome.result == VersionResult::RolledBack) {
             let details: Vec<_> = outcome.reason.into_iter().chain(outcome.remarks).collect();
             tracing::warn!("{}: rolled back an earlier apply: {}", self.survey.name, Escaped(&details.join("; ")));

@@ -4,6 +4,7 @@ mod access;
 mod crashed_services;
 mod files;
 mod units;
+mod wrappers;
 
 use crate::tools::systemd_host::SystemdHost;
 

@@ -171,7 +171,7 @@ fn editing_the_ssh_rollback_selects_its_tests_on_a_new_machine() {
     let repository = SmallRepository::new();
     repository.shell(LATE_RUN).expect_code(0);
     for seed in 1..=3 {
-        let change = format!("export MGMT_SEED={seed}; echo >>src/agent/handover/sent.rs");
+        let change = format!("export MGMT_SEED={seed}; echo >>src/agent/run/changes/executor.rs");
         assert_eq!(repository.optional_tests(&change), "ssh::applies");
         assert!(repository.ran().contains("ssh::rollbacks::undo"));
     }

@@ -12,7 +12,7 @@ use crate::resource::{
 use crate::schedule::contradictions::DriftDecision;
 use crate::schedule::package_waits::MissingOutcome;
 use crate::schedule::vertex::{ActionKind, CheckSummary, FollowUp, LastCheck, Phase, ScheduledVertex};
-use crate::schedule::{Alarm, PendingRefreshes, Schedule};
+use crate::schedule::{Alarm, PendingRefreshes, Schedule, ScheduleOptions};
 
 impl Schedule {
     pub(super) fn check_ended(&mut self, ticket: VertexTicket, result: Result<CheckSummary, Fault>, now: Moment) {
@@ -63,7 +63,15 @@ impl Schedule {
         let mut summary = match result {
             Ok(summary) => summary,
             Err(fault) if fault.reason() == Reason::Unfinished => return self.give_up(slot, &fault, now),
-            Err(fault) => return self.action_failed(slot, &fault, now),
+            Err(fault) => {
+                let is_failed_change = self.vertices[slot as usize].reject_change();
+                let next = self.action_failed(slot, &fault, now);
+                if is_failed_change {
+                    self.update_pending_refresh(slot);
+                    self.slow_repairs(slot, &fault, next, now);
+                }
+                return next;
+            }
         };
         let obstacle = match &mut summary {
             CheckSummary::Drifted(drift, overlap, ..) => match self.judge_overlap(slot, drift, *overlap) {
@@ -112,7 +120,7 @@ impl Schedule {
     fn accept_check(&mut self, ticket: VertexTicket, summary: CheckSummary, now: Moment) -> FollowUp {
         let mut reports = Vec::new();
         let vertex = &mut self.vertices[ticket.slot as usize];
-        let next = vertex.check_succeeded(summary, self.options.noop, now, &mut |report| reports.push(report));
+        let next = vertex.check_succeeded(summary, self.options, now, &mut |report| reports.push(report));
         let recheck = vertex.arm_requested_recheck();
         self.plan_recheck(ticket.slot, recheck, now);
         if reports.contains(&ReportKind::Contested) {
@@ -121,10 +129,8 @@ impl Schedule {
             }
             self.set_alarm(ticket.slot, Alarm::Settle, now.after(self.flapping_quiet_time));
         }
-        if !self.options.recheck && matches!(next, FollowUp::Delay(_)) && self.vertices[ticket.slot as usize].is_paced()
-        {
-            let message = "new differences keep appearing, so this run cannot finish; the agent can keep up with them";
-            return self.end_contest(ticket.slot, Fault::new(message), now);
+        if self.vertices[ticket.slot as usize].is_resting {
+            self.resting.push(ticket);
         }
         self.push_reports(ticket.slot, reports, now);
         next
@@ -175,6 +181,7 @@ impl Schedule {
                     self.record_side_effects(slot);
                     self.notify_successors(slot, now);
                     self.recheck_missing(slot, now);
+                    self.wake_resting(slot, now);
                 }
                 if is_right {
                     self.note_ok(slot);
@@ -205,6 +212,16 @@ impl Schedule {
         self.carry_out_next_step(slot, next, now);
     }
 
+    /// A change of the graph may have caused drift that a resting vertex would not notice.
+    fn wake_resting(&mut self, changed: u32, now: Moment) {
+        if self.vertices[changed as usize].cause != Cause::Drift {
+            for ticket in std::mem::take(&mut self.resting) {
+                self.vertices[ticket.slot as usize].is_resting = false;
+                self.raise(ticket, Cause::Drift, now);
+            }
+        }
+    }
+
     pub(super) fn refresh_ended(&mut self, ticket: VertexTicket, result: Result<Applied, Fault>, now: Moment) {
         let slot = ticket.slot;
         self.recent_repairs.end(ticket, now);
@@ -218,6 +235,7 @@ impl Schedule {
                 self.update_pending_refresh(slot);
                 if changed {
                     self.record_side_effects(slot);
+                    self.wake_resting(slot, now);
                 }
                 if changed || passes_refresh {
                     self.notify_successors(slot, now);
@@ -299,7 +317,9 @@ impl Schedule {
             MissingOutcome::Wait => FollowUp::AwaitPackages,
             MissingOutcome::WouldWait(drift) => {
                 let summary = CheckSummary::plain_drift(drift);
-                vertex.check_succeeded(summary, true, now, &mut |report| reports.push(report))
+                vertex.check_succeeded(summary, ScheduleOptions { noop: true, ..self.options }, now, &mut |report| {
+                    reports.push(report)
+                })
             }
             MissingOutcome::Fail(fault) => {
                 let fault = fault.clone().with_message(format!("{fault}{remedy}"));

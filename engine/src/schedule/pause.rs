@@ -81,6 +81,7 @@ impl Schedule {
             if selects(&vertex.id, self.state_of(slot, false)) {
                 self.vertices[slot as usize].release_throttle();
                 self.raise(self.ticket_of(slot), Cause::Poll, now);
+                self.vertices[slot as usize].record_recheck();
             }
         }
         self.update_convergence_of_graph(now);

@@ -255,6 +255,7 @@ impl Schedule {
                 .or_else(|| text_if(|state| state == VertexState::WouldChange)),
             deferred_refresh: vertex.has_kept_refresh,
             changes: vertex.changes,
+            is_keeping_up: state == VertexState::Busy && vertex.is_keeping_up(),
         }
     }
 }

@@ -18,11 +18,15 @@ use crate::report::{ReportKind, VertexState};
 use crate::resource::{
     Applied, Cause, CheckEffect, DriftParts, Fault, FaultEffect, PackageOverlap, RepairTarget, ResourceTraits,
 };
+use crate::schedule::ScheduleOptions;
 use crate::schedule::backoff::echoes::EchoDetector;
 use crate::schedule::backoff::{ExponentialBackoff, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairThrottle, TokenBucket};
 use crate::schedule::convergence::Activity;
 use crate::schedule::flapping::{FlapDetector, RepairDecision};
 use crate::schedule::repair_chain::RepairChain;
+
+/// Events that keep a vertex at work for this long are no mere echo of its own repair.
+const STEADY_WORK_MIN: Duration = Duration::from_secs(1);
 
 /// A watch is taken to report a change within this time.
 const WATCH_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -171,6 +175,12 @@ pub(crate) struct ScheduledVertex {
     refresh_started: u64,
     /// The last request that was fulfilled.
     refresh_done: u64,
+    /// While a change [awaits its check](crate::resource::ResourceTraits::confirms_changes): `refresh_done` before it.
+    unconfirmed: Option<u64>,
+    /// The revision of the last [`Schedule::recheck`](super::Schedule::recheck).
+    rechecked_revision: u64,
+    /// In a single run: whether it ignores its watch, because an application keeps creating new drift.
+    pub(crate) is_resting: bool,
     /// When the first event came since the vertex was last clean.
     raised_at: Option<Moment>,
     /// When it was last found OK or repaired, unless a later check left drift unrepaired.
@@ -257,6 +267,9 @@ impl ScheduledVertex {
             refresh_requested: 0,
             refresh_started: 0,
             refresh_done: 0,
+            unconfirmed: None,
+            rechecked_revision: 0,
+            is_resting: false,
             raised_at: None,
             right_at: None,
             drift_start: None,
@@ -510,7 +523,7 @@ impl ScheduledVertex {
     pub(crate) fn check_succeeded(
         &mut self,
         summary: CheckSummary,
-        noop: bool,
+        ScheduleOptions { noop, recheck, .. }: ScheduleOptions,
         now: Moment,
         report: &mut impl FnMut(ReportKind),
     ) -> FollowUp {
@@ -519,7 +532,13 @@ impl ScheduledVertex {
                 self.right_at = Some(now);
                 return self.converged(noop, report);
             }
-            CheckSummary::Drifted(drift, .., parts) => (drift, parts),
+            CheckSummary::Drifted(drift, _, target, parts) => {
+                // Somebody has undone a change while it awaited its confirmation.
+                if self.unconfirmed.is_some() && self.deferral.is_some() && target != RepairTarget::Moving {
+                    self.cause = Cause::Drift;
+                }
+                (drift, parts)
+            }
             CheckSummary::Deferred(deferral) => return self.defer(deferral, now, report),
         };
         if let Some(reason) = self.standstill(noop) {
@@ -538,6 +557,7 @@ impl ScheduledVertex {
                 RepairDecision::Repair => {}
                 RepairDecision::RepairContested => report(ReportKind::Contested),
                 RepairDecision::RepairSettled => report(ReportKind::Settled),
+                RepairDecision::Delay(_) if !recheck && self.is_paced() => self.is_resting = true,
                 RepairDecision::Delay(until) => return FollowUp::Delay(until),
             }
         }
@@ -565,6 +585,7 @@ impl ScheduledVertex {
         self.last_check = state;
         self.right_at.take_if(|_| state != LastCheck::Clean);
         self.deferral = None;
+        self.unconfirmed = None;
         self.lacks_something = false;
         self.attempts = 0;
         (self.fault, self.reported_fault) = (None, None);
@@ -596,6 +617,7 @@ impl ScheduledVertex {
         if let Some(detector) = &mut self.flap_detector {
             detector.record_repair_time(now.since(start));
         }
+        let refreshed_before = self.refresh_done;
         if refreshed {
             self.refresh_done = self.refresh_started;
         }
@@ -608,6 +630,8 @@ impl ScheduledVertex {
         });
         if let Some(deferral) = deferral {
             return (self.defer(deferral, now, report), true);
+        } else if self.traits.confirms_changes && !self.is_refresh_due() {
+            return (self.await_confirmation(refreshed_before), notifies);
         }
         // The report of the change also tells that an earlier failure is over.
         (self.last_check, self.right_at) = (LastCheck::Clean, Some(start));
@@ -625,13 +649,43 @@ impl ScheduledVertex {
         applied: Applied,
         report: &mut impl FnMut(ReportKind),
     ) -> (FollowUp, bool) {
-        self.refresh_done = self.refresh_started;
+        let refreshed_before = std::mem::replace(&mut self.refresh_done, self.refresh_started);
         let changed = matches!(applied, Applied::Changed { .. });
         self.changes += u64::from(changed);
         if let Applied::Changed { summary, .. } | Applied::Noted(summary) = applied {
             report(ReportKind::Refreshed { summary: summary.into_owned() });
         }
-        (self.converged(false, report), changed)
+        let needs_check = changed && self.traits.confirms_changes;
+        (if needs_check { self.await_confirmation(refreshed_before) } else { self.converged(false, report) }, changed)
+    }
+
+    /// The attempts of earlier failures still count, so that a change which never lasts is retried less and less often.
+    fn await_confirmation(&mut self, refreshed_before: u64) -> FollowUp {
+        self.unconfirmed.get_or_insert(refreshed_before);
+        self.checked_revision = 0;
+        self.last_check = LastCheck::Unchecked;
+        self.deferral = None;
+        self.fault = None;
+        FollowUp::Idle
+    }
+
+    /// Handles a failed check. Returns whether it had to confirm a change, whose refresh is then pending again.
+    pub(crate) fn reject_change(&mut self) -> bool {
+        self.unconfirmed.take().inspect(|refreshed_before| self.refresh_done = *refreshed_before).is_some()
+    }
+
+    pub(crate) const fn record_recheck(&mut self) {
+        self.rechecked_revision = self.raised_revision;
+    }
+
+    /// See [`VertexDetails::is_keeping_up`](crate::report::VertexDetails::is_keeping_up).
+    pub(crate) fn is_keeping_up(&self) -> bool {
+        let is_never_idle = self.raised_at.is_some_and(|at| self.right_at > Some(at.after(STEADY_WORK_MIN)));
+        self.last_check == LastCheck::Clean
+            && self.fault.is_none()
+            && self.checked_revision >= self.rechecked_revision
+            && !self.has_pending_refresh()
+            && (self.is_paced() || is_never_idle)
     }
 
     /// Handles the alarm for a recheck. Returns whether to check again.

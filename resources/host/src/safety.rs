@@ -52,8 +52,6 @@ pub struct Safeguards {
     paused_paths: Mutex<Vec<PathBuf>>,
     is_restart_due: AtomicBool,
     repeats_no_commands: AtomicBool,
-    is_verifying: AtomicBool,
-    is_deploying: AtomicBool,
 }
 
 impl Safeguards {
@@ -77,8 +75,6 @@ impl Safeguards {
             paused_paths: Mutex::default(),
             is_restart_due: AtomicBool::default(),
             repeats_no_commands: AtomicBool::default(),
-            is_verifying: AtomicBool::default(),
-            is_deploying: AtomicBool::default(),
         }
     }
 
@@ -119,26 +115,6 @@ impl Safeguards {
     /// See [`Safeguards::set_repeats_no_commands`].
     pub fn repeats_no_commands(&self) -> bool {
         self.repeats_no_commands.load(Ordering::Relaxed)
-    }
-
-    /// Sets whether `mgmt apply --agent` is waiting for a verdict. A service then has to prove that it keeps running.
-    pub fn set_verifying(&self, is_on: bool) {
-        self.is_verifying.store(is_on, Ordering::Relaxed);
-    }
-
-    /// See [`Safeguards::set_verifying`].
-    pub fn is_verifying(&self) -> bool {
-        self.is_verifying.load(Ordering::Relaxed)
-    }
-
-    /// Sets whether this host is verifying a deploy. A service then has to survive its start.
-    pub fn set_deploying(&self, is_on: bool) {
-        self.is_deploying.store(is_on, Ordering::Relaxed);
-    }
-
-    /// See [`Safeguards::set_deploying`].
-    pub fn is_deploying(&self) -> bool {
-        self.is_deploying.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_restart_due(&self) -> bool {

@@ -1,6 +1,5 @@
 //! `svc`: keeps a systemd unit running or stopped, and enabled, disabled or masked.
 
-mod crashes;
 mod decide;
 mod environment;
 mod files;
@@ -13,9 +12,10 @@ pub mod name;
 mod nginx;
 mod not_running;
 pub(crate) mod objects;
+mod parts;
 mod refresh_command;
 mod repair;
-mod restart_loops;
+mod runs;
 mod sockets;
 
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::HostRef;
 use mgmt_host::gates::rights;
-use mgmt_host::system::systemd::{ActiveState, EventMute, LoadState, ServiceManager, SystemdUnit};
+use mgmt_host::system::systemd::{ActiveState, EventMute, LoadState, ServiceManager, SystemdUnit, UnitClaim};
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KeptState, KindInfo, ParamProblem, ParamType, Params,
@@ -77,29 +77,30 @@ you declare both a unit and its alias, such as `ssh` and `sshd`, their states mu
 mgmt calls systemd over D-Bus and waits until the unit has started or stopped, even if another program began the start
 or stop. A failed unit counts as stopped. If a start fails, the error includes systemd's reason and the unit's last
 journal lines. The agent retries at increasing intervals, or as soon as a dependency changes. A hung start is cancelled
-after `meta.timeout`, or when mgmt gets a second Ctrl-C or SIGTERM. `mgmt apply` and deploys recheck a service one
-second after starting it, and report a failure if it has exited. If the agent cannot reach systemd for ten seconds, its
-services wait and the host's health is WARNING.
+after `meta.timeout`, or when mgmt gets a second Ctrl-C or SIGTERM. If the agent cannot reach systemd for ten seconds,
+its services wait and the host's health is WARNING.
 
-A service in a systemd restart loop counts as failed after three failures within a minute. Under `mgmt apply`, one crash
-is enough, if it comes within five seconds after systemd restarted the service, or after mgmt started or refreshed a
-service that had crashed. mgmt waits for systemd to restart a crashed service only if `RestartSec=` is at most 30
-seconds. Otherwise, the resource fails until the service runs again.
-
-A service that exited cleanly counts as running while it waits for its restart. However, an exit within a second after
-mgmt started or refreshed it is a failure, because mgmt cannot tell a short job from a daemon that did not start. Run
-such a job from a timer instead of with `Restart=always`.
+After a change has started or refreshed a service, the resource is pending until the service has run for a second, and
+fails if it exits. [Verification](../reference/verification.md#services) has the rules for crashes and restart loops.
+systemd's start limit (`StartLimitBurst=`) applies only to repairs of drift: mgmt resets it for a change or a rollback.
 
 An active socket, timer or path unit can restart a stopped service. mgmt logs which units can restart the service, so
 that you can stop them too.
 
-Some units, such as Debian's `postfix` and `postgresql`, are wrappers that stay active when the real service fails. The
-agent warns if a unit fails that the wrapper wants and that is `PartOf=` the wrapper. To have mgmt restart that unit,
-declare it too, for example `postfix@-`.
-
 systemd considers an `/etc/init.d` script active even after its daemon died. mgmt runs the script's `status` when the
 unit has no process of its own, and restarts the unit if the script says that the daemon is not running. No event shows
 that, so set `meta.poll` to have the agent notice it.
+
+## Wrappers and targets
+
+Some units, such as Debian's `postgresql` and `postfix`, run nothing themselves, and stay active when the real service
+fails. Such a wrapper, or a target, stands for its parts: the units that are `PartOf=` it. A change fails if a part
+that was running does not keep running.
+
+With `state: running`, mgmt starts a failed part that the wrapper wants. If that part has never run, and other parts
+work, its failure is only a WARNING. So is a part that somebody has stopped, because it may be a fenced database: mgmt
+leaves it stopped, and a refresh restarts only the other parts. To manage a part separately, declare it with its own
+`state`, for example `postgresql@15-old`.
 
 ## Reloading and restarting
 
@@ -109,13 +110,14 @@ a list with `ordered: true`. If a service ignores some settings on reload, set `
 
 A notified unit that has failed is restarted, unless it is declared stopped or disabled, or is masked, a one-shot or a
 timer's job. If systemd is about to restart a notified service, mgmt restarts it without waiting for `RestartSec=`.
-If systemd restarted the service within the last minute, its process may be about to crash again, so mgmt restarts it
+If the service has crashed within the last minute, its process may be about to crash again, so mgmt restarts it
 instead of reloading it, unless you set `refresh: reload` or `refreshcmd`.
 A stopped unit without `state` stays stopped. If it is enabled, mgmt warns, unless it is a one-shot, is activated by a
 socket, timer or path unit, or has an unmet condition. To have a stopped unit started, set `state: running`.
 
 A service may not accept a reload right after its start, for example by its package. During its first 20 seconds, mgmt
-therefore repeats a failed reload or `refreshcmd`, and restarts the service if the reload ended it.
+therefore repeats a failed reload or `refreshcmd`. If a reload ends the service within a second, as it does for sshd
+under `ssh.socket`, mgmt restarts the service. With `refresh: reload` or `refreshcmd`, it does so only in those 20 seconds.
 
 When the agent reverts an edit or a `chmod` of a file, it skips the restart if the service cannot have read the drift:
 the drift lasted at most ten seconds, and systemd neither started nor reloaded the unit meanwhile. The event says so.
@@ -228,9 +230,16 @@ resources:
              for at most five minutes. Not allowed with `refresh`.",
         ),
         SERVICE_CHECK,
+        field(
+            "worker",
+            ParamType::Bool,
+            "false",
+            "Whether the service exits on purpose, as a queue worker with `Restart=always` does. Otherwise, an exit \
+             soon after a change is a failure, even without an error.",
+        ),
         field("session", ParamType::Bool, "false", "Manage a user unit (`systemctl --user`) of the agent's user."),
     ],
-    rare_fields: &["refreshcmd", "session"],
+    rare_fields: &["refreshcmd", "worker", "session"],
     build,
 };
 
@@ -247,6 +256,9 @@ struct Svc {
     on_refresh: Option<RefreshAction>,
     refreshcmd: Option<RefreshCommand>,
     check: Option<CheckCommand>,
+    is_worker: bool,
+    /// Set if the resource has a `state`.
+    claim: Option<UnitClaim>,
     session: bool,
     sensitive: bool,
     files: UnitFiles,
@@ -269,6 +281,7 @@ impl Resource for Svc {
         });
         ResourceTraits {
             planned_refresh,
+            confirms_changes: true,
             uses_shipped_objects: true,
             disturbed_by: Disturbance::Both,
             ..ResourceTraits::PROVABLE
@@ -307,6 +320,7 @@ impl Resource for Svc {
     async fn apply(&self, drift: UnitDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         keep_unit_state(&self.host, self.session, &self.unit).await?;
         let mute = self.mute_events();
+        let context = &if drift.is_notified { runs::notified(context) } else { context.clone() };
         let applied = self.repair(drift, context).await;
         self.unmute_events(mute, applied.is_ok()).await;
         applied
@@ -318,7 +332,7 @@ impl Resource for Svc {
         }
         keep_unit_state(&self.host, self.session, &self.unit).await?;
         let mute = self.mute_events();
-        let applied = self.reload_or_restart(context).await;
+        let applied = self.reload_or_restart(&runs::notified(context)).await;
         self.unmute_events(mute, applied.is_ok()).await;
         applied
     }
@@ -339,10 +353,7 @@ impl Svc {
 
     async fn check_state(&self, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {
         let is_plan = context.purpose != Purpose::Converge;
-        if self.desired == DesiredUnitState::default() && (is_plan || !context.refresh_pending) {
-            if !is_plan && !self.host.single_run {
-                self.observe().await;
-            }
+        if self.desired == DesiredUnitState::default() && (is_plan || self.manager().missing().is_some()) {
             return Ok(CheckResult::Converged);
         }
         let mut result = self.compare(context).await;
@@ -406,49 +417,30 @@ impl Svc {
         Ok(Some(if is_reloaded { PLANNED_RELOAD } else { PLANNED_RESTART }.to_owned()))
     }
 
-    /// Follows a unit that is only refreshed. If it cannot be read, a later refresh just restarts it.
-    async fn observe(&self) {
-        match self.manager().read_unit(&self.unit).await {
-            Ok(unit) => {
-                self.history.record_state(&unit);
-                self.history.subscriber().inspect(|subscriber| self.manager().record_seen(*subscriber, &unit));
-            }
-            Err(fault) => tracing::debug!("svc: cannot read {}: {fault}", self.unit),
-        }
-    }
-
     /// Compares the unit with its desired state.
     async fn compare(&self, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {
-        if self.desired == DesiredUnitState::default() {
-            return Ok(CheckResult::Converged);
-        }
-        let mut unit = self.read_unit().await?;
-        // A plan shows a restart loop, even if it meets the service while that runs.
-        if context.purpose != Purpose::Converge
-            && !context.refresh_pending
-            && self.desired.state == Some(RunState::Running)
-            && self.may_be_in_restart_loop(&unit).await?
-        {
-            unit = self.follow_young_run().await?;
-        }
+        let unit = match self.read_unit().await {
+            // Nothing is declared that could be wrong. A refresh reports the fault.
+            Err(_) if self.desired == DesiredUnitState::default() => return Ok(CheckResult::Converged),
+            unit => unit?,
+        };
         if let Some(subscriber) = self.history.subscriber() {
             self.manager().record_kept(subscriber, &unit, self.desired.words())?;
         }
         let decision = match self.decide_with_grace(&unit, context.cause).await {
+            _ if self.desired == DesiredUnitState::default() => UnitDecision::Converged,
             Err(fault) if fault.is_missing() => return self.search_missing(fault, context),
             decision => decision?,
         };
-        if context.refresh_pending {
-            // The change behind the refresh may be the remedy.
-            self.history.with_crashes(std::mem::take);
-        } else if self.desired.state == Some(RunState::Running) && !matches!(decision, UnitDecision::Drifted(_)) {
-            self.check_crashes(&unit).await?;
+        // The change behind a pending refresh may be the remedy.
+        if !context.refresh_pending
+            && self.desired.state != Some(RunState::Stopped)
+            && let Some(result) = self.judge_runs(&unit, matches!(decision, UnitDecision::Drifted(_)), context).await?
+        {
+            return Ok(result);
         }
         match decision {
             UnitDecision::Converged => {
-                if self.history.is_unstable() {
-                    self.confirm_running("restart", &ApplyContext::for_cause(context.cause)).await?;
-                }
                 self.warn_of_triggers(&unit).await?;
                 let may_ask_script = self.desired.state == Some(RunState::Running)
                     && context.purpose.allows_guards()
@@ -458,13 +450,10 @@ impl Svc {
                 }
                 // A refresh restarts the socket anyway.
                 let lost_ports = if context.refresh_pending { BTreeSet::new() } else { self.lost_ports(&unit).await? };
-                Ok(match lost_ports.is_empty() {
-                    true => CheckResult::Converged,
-                    false => CheckResult::Drifted(UnitDrift { lost_ports, ..UnitDrift::default() }),
-                })
-            }
-            UnitDecision::Wait(awaited) if unit.awaits_restart() => {
-                self.judge_between_runs(&unit, awaited, context).await
+                if lost_ports.is_empty() {
+                    return self.check_parts(&unit, context).await;
+                }
+                Ok(CheckResult::Drifted(UnitDrift { lost_ports, ..UnitDrift::default() }))
             }
             UnitDecision::Wait(awaited) => Ok(CheckResult::not_ready(awaited)),
             UnitDecision::Drifted(drift) => {
@@ -507,10 +496,9 @@ impl Svc {
                 self.history.record_state(&unit);
                 if let Some(subscriber) = self.history.subscriber() {
                     self.manager().record_seen(subscriber, &unit);
-                    let runs = self.desired.state != Some(RunState::Stopped)
-                        && matches!(unit.active, ActiveState::Active | ActiveState::Reloading);
-                    let parts = if runs { &unit.parts } else { &BTreeSet::new() };
-                    self.manager().follow_parts(subscriber, &unit.id, parts).await?;
+                }
+                if self.desired.state != Some(RunState::Stopped) {
+                    self.follow_runs(&unit, false).await?;
                 }
                 unit.needs_reload |= self.files.has_unread_drop_in(&unit);
                 // systemd does not know whether init scripts are enabled.
@@ -567,8 +555,8 @@ impl Svc {
         Some((self.manager().mute(subscriber), self.files.stamps()))
     }
 
-    /// Examines the result of a change before events count again. If the change succeeded but the unit is not in the
-    /// desired state, another program has interfered. That counts as an event.
+    /// Examines the result of an action before events count again. If it succeeded but the unit is not in the desired
+    /// state, another program has interfered. That counts as an event.
     async fn unmute_events(&self, mute: Option<(EventMute, UnitFileStamps)>, succeeded: bool) {
         let Some((mute, files_before)) = mute else { return };
         mute.begin_last_read();
@@ -676,7 +664,10 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let only_reloads =
         refreshcmd.as_ref().map_or(on_refresh == Some(RefreshAction::Reload), |it| !it.contains("start"));
     let unread_environment = (only_reloads && !is_own_unit).then(|| files.settings().environment_files().collect());
+    let manager = if session { context.host.systemd.session() } else { context.host.systemd.system() };
     let svc = Svc {
+        is_worker: params.bool("worker").unwrap_or(false),
+        claim: state.map(|_| manager.claim(&unit)),
         check: CheckCommand::parse(params, false)?,
         desired,
         on_refresh,

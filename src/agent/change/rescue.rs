@@ -41,6 +41,38 @@ pub trait RescuedChange {
     fn rescue(&self, pauses: &[HostPause]) -> impl Future<Output = Result<(), Failure>>;
 }
 
+/// What the timer runs if the process that verifies a change is gone.
+#[derive(Debug, Clone)]
+pub(crate) enum Rescue {
+    /// A copy of the agent's binary.
+    Agent(RescuedService),
+    /// This command of `mgmt apply --ssh`.
+    Ssh(Vec<String>),
+}
+
+const SSH_TIMER: &str = "mgmt-apply-rescue";
+
+impl Rescue {
+    pub(crate) async fn arm(&self) -> Result<(), Failure> {
+        match self {
+            Self::Agent(service) => service.arm().await,
+            Self::Ssh(words) if matches!(sd_notify::booted(), Ok(true)) => {
+                RescueTimer(SSH_TIMER.to_owned()).arm(&Vec::from_iter(words.iter().map(String::as_str))).await
+            }
+            Self::Ssh(_) => Ok(()),
+        }
+    }
+
+    /// After a failure, the timer removes itself when it finds no open change.
+    pub(crate) async fn disarm(&self) {
+        let result = match self {
+            Self::Agent(service) => service.disarm().await,
+            Self::Ssh(_) => RescueTimer(SSH_TIMER.to_owned()).disarm().await,
+        };
+        result.unwrap_or_else(|failure| tracing::warn!("cannot remove the rescue timer: {failure}"));
+    }
+}
+
 /// The service of a host, as its rescue needs to know it.
 #[derive(Debug, Clone)]
 pub struct RescuedService {

@@ -35,6 +35,12 @@ pub struct UnloadedFile {
     invocation: Option<PathBuf>,
 }
 
+impl std::fmt::Display for UnloadedFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} (not loaded by {})", self.file, self.reader)
+    }
+}
+
 impl UnloadedFile {
     fn new(file: String, reader: String, service: &str, machine: &Machine) -> Self {
         Self { file, reader, service: service.to_owned(), invocation: invocation(service, machine) }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mgmt_base::time::rough_duration;
 use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
+use mgmt_base::wording::state_label;
 use mgmt_mesh::messages::printable;
 
 use super::notes::{Unverified, VerificationWait};
@@ -32,14 +33,18 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 pub struct VerificationPolicy {
     /// How long the host must stay healthy after a change.
     pub soak: Duration,
+    /// How long each service must run after the change has touched it.
+    pub service_soak: Duration,
     /// Verification fails if it has not passed after this time.
     pub limit: Duration,
-    /// Verification fails when one resource has failed this many times.
+    /// Verification fails when one resource has failed, or one service has crashed, this many times.
     pub failures_max: u32,
+    /// Whether to wait for the operator, until the limit: for the end of a pause or of a contest, a confirmation or a
+    /// mount. Otherwise, a contested resource fails, and the others stay unverified.
+    pub is_patient: bool,
     /// See [`CHECK_PATIENCE`].
     pub check_patience: Duration,
-    pub sample_interval: Duration,
-    /// Whether other members of a mesh must still reach the host.
+    /// Whether other members of a mesh must still reach the host. They can all read why verification failed.
     pub has_witnesses: bool,
     /// The mesh's UDP port, if a witness reached it before the change.
     pub mesh_port: Option<u16>,
@@ -49,12 +54,27 @@ impl VerificationPolicy {
     pub const fn for_deploy(soak: Duration, limit: Duration, mesh_port: Option<u16>) -> Self {
         Self {
             soak,
+            service_soak: soak,
             limit,
             failures_max: DEPLOY_FAILURES_MAX,
+            is_patient: true,
             check_patience: CHECK_PATIENCE,
-            sample_interval: Duration::from_millis(100),
             has_witnesses: true,
             mesh_port,
+        }
+    }
+
+    /// For `mgmt apply --agent` and `--ssh`.
+    pub const fn for_apply(soak: Duration, service_soak: Duration, limit: Duration, check_patience: Duration) -> Self {
+        Self {
+            soak,
+            service_soak,
+            limit,
+            failures_max: 1,
+            is_patient: false,
+            check_patience,
+            has_witnesses: false,
+            mesh_port: None,
         }
     }
 }
@@ -66,6 +86,8 @@ pub struct ResourceHealth {
     pub failed: Vec<(String, String)>,
     /// A resource that is still running or waiting.
     pub unsettled: Option<String>,
+    /// How much longer a service has to run.
+    pub service_soak_left: Duration,
     /// Whether any resource changed since the verification began.
     pub has_changed: bool,
     /// What would remain unverified if the verification ended now.
@@ -79,6 +101,8 @@ pub struct VerificationRemainder {
     pub unverified: Unverified,
     /// The host counts as verified only after these resources have received their secrets and files, and are OK.
     pub lacking: BTreeSet<String>,
+    /// All of them, each with its cause.
+    pub with_causes: Vec<String>,
 }
 
 impl ResourceHealth {
@@ -91,11 +115,14 @@ impl ResourceHealth {
             let text = it.text.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
             format!("{} is {}{text}", it.name, it.state.word())
         };
+        let waiting = verdict.resources_with(Grade::Unverified).chain(verdict.resources_with(Grade::Unmet));
         names(Grade::Suspends).next().is_none().then(|| Self {
             failed: failed.collect(),
             unsettled: verdict.resources_with(Grade::Waits).next().map(describe),
+            service_soak_left: Duration::ZERO,
             has_changed,
             remainder: VerificationRemainder {
+                with_causes: waiting.map(|it| format!("{} ({})", it.name, state_label(it.state.word()))).collect(),
                 unverified: names(Grade::Unverified).collect(),
                 lacking: names(Grade::Unmet).cloned().collect(),
             },
@@ -149,6 +176,8 @@ pub struct Verification {
     policy: VerificationPolicy,
     /// Since when all resources have been OK, apart from brief repairs.
     settled_since: Option<Duration>,
+    /// When the last service will have run for long enough.
+    services_until: Duration,
     failures: BTreeMap<String, u32>,
     retried_at: Option<Duration>,
     verdict: Option<String>,
@@ -163,6 +192,7 @@ impl Verification {
         Self {
             policy,
             settled_since: None,
+            services_until: Duration::ZERO,
             failures: BTreeMap::new(),
             retried_at: None,
             verdict: None,
@@ -193,14 +223,9 @@ impl Verification {
         self.silence.record(start, (!has_answer).then(|| "no mesh member is responding".to_owned()));
     }
 
-    /// The soak begins anew when all resources are OK.
-    pub const fn restart_soak(&mut self) {
+    /// The soak starts again.
+    fn record_failure(&mut self, resource: &str, fault: &str) {
         self.settled_since = None;
-    }
-
-    /// Records that a resource failed, or that a service stopped unexpectedly. The soak starts again.
-    pub fn record_failure(&mut self, resource: &str, fault: &str) {
-        self.restart_soak();
         let count = self.failures.entry(resource.to_owned()).or_default();
         *count += 1;
         if *count >= self.policy.failures_max {
@@ -219,9 +244,12 @@ impl Verification {
         if is_all_ok {
             self.settled_since.get_or_insert(now);
         }
+        if !health.service_soak_left.is_zero() {
+            self.services_until = now + health.service_soak_left;
+        }
         // If the version changed nothing, the host skips the soak.
-        let soak_end =
-            self.settled_since.map(|since| if health.has_changed { since + self.policy.soak } else { since });
+        let soak = if health.has_changed { self.policy.soak } else { Duration::ZERO };
+        let soak_end = self.settled_since.map(|since| self.services_until.max(since + soak));
         let has_soaked = soak_end.is_some_and(|end| now >= end);
         let milestone = if has_soaked { soak_end } else { self.settled_since };
         let problem = self.problem();
@@ -268,7 +296,10 @@ impl Verification {
         } else if let Some(resource) = &health.unsettled {
             format!("its resources: {resource}")
         } else {
-            return VerificationWait::Soak(format!(" of {}", rough_duration(self.policy.soak.as_secs() * 1000)));
+            return VerificationWait::Soak(format!(
+                " of {}",
+                rough_duration(self.policy.service_soak.as_secs() * 1000)
+            ));
         };
         VerificationWait::Other(printable(&text))
     }

@@ -1,7 +1,6 @@
 //! What the tasks and the requests of an agent share about deploys, and how an agent resumes them at its start.
 
 pub(crate) mod command_results;
-pub(crate) mod graph_choice;
 pub(crate) mod login_sessions;
 mod site_status;
 
@@ -11,7 +10,6 @@ use std::time::Duration;
 
 use mgmt_base::control::status::DeployStatus;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::HostDir;
 use mgmt_base::json::to_json;
 use mgmt_base::time::unix_ms;
 use mgmt_base::verdict::HostCondition;
@@ -20,12 +18,11 @@ use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_site::assemble::GraphSite;
 use mgmt_site::host_choice::HostLabels;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::Notify;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
 use crate::change::machine::HostStep;
-use crate::change::rescue::RescuedService;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::host::directory::{DeployDirectory, RESTORE_POINT};
 use crate::deploy::host::machine::DeployMachine;
@@ -33,12 +30,12 @@ use crate::deploy::host::state::{HostDeployState, StateChange};
 use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
 use crate::deploy::signed::manifest::BundleId;
 use crate::exchange::ExchangeState;
+use crate::graph_choice::GraphChoice;
 use crate::obeyed_site::ObeyedSite;
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::settings::{GraphSource, RunSettings};
 
 use command_results::CommandResults;
-use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 use login_sessions::LoginSessions;
 use site_status::{JOIN_GRACE, SiteDeployStatus};
 
@@ -59,15 +56,11 @@ pub(crate) struct HostDeploys {
     pub(crate) exchange: ExchangeState,
     /// False for a run with a graph file of its own, or one that ends by itself.
     pub(crate) applies_versions: bool,
-    /// The graph that runs without a deployed version.
-    pub(crate) own_graph: Mutex<GraphChoice>,
     /// The labels of options and settings.
     pub(crate) own_labels: HostLabels,
-    pub(crate) rescue: Option<RescuedService>,
-    pub(crate) switches: mpsc::Sender<SiteSwitchRequest>,
     pub(crate) obedience: Mutex<Option<ObeyedSite>>,
     /// Makes the follower read the obeyed site again, and retry the paths that a rollback could not restore.
-    pub(crate) wake_follower: Notify,
+    pub(crate) wake_follower: Arc<Notify>,
     /// When the agent started, or began to obey its present site.
     obeys_since: Mutex<Instant>,
     join_grace: Duration,
@@ -94,28 +87,18 @@ impl HostDeploys {
         settings: &mut RunSettings,
         host: &HostServices,
         exchange: ExchangeState,
-    ) -> Result<(Self, mpsc::Receiver<SiteSwitchRequest>), Failure> {
-        let (directory, (switches, requests)) = (DeployDirectory::new(&settings.host_directory), mpsc::channel(1));
-        let host_dir = HostDir {
-            hostname: settings.hostname.clone(),
-            prefix: settings.host_directory.parent().map(Into::into).unwrap_or_default(),
-        };
+    ) -> Result<Arc<Self>, Failure> {
+        let directory = DeployDirectory::new(&settings.host_directory);
         let stays = settings.serve_control && !settings.exit_when_converged;
         let mut deploys = Self {
             blobs: Arc::new(BlobStore::new(directory.path("files"))),
             mesh: MeshHandle::from_host_extensions(host),
             applies_versions: stays && (host.is_service || settings.source == GraphSource::Empty),
-            own_graph: Mutex::new(GraphChoice::of(settings)),
             own_labels: settings.options.site.facts.labels.clone(),
-            rescue: settings
-                .service
-                .as_ref()
-                .and_then(|start| RescuedService::of_this_process(host_dir, start.program.path().to_owned())),
             directory,
             exchange,
-            switches,
             obedience: Mutex::default(),
-            wake_follower: Notify::new(),
+            wake_follower: Arc::default(),
             obeys_since: Mutex::new(Instant::now()),
             join_grace: settings.timer_divisor.shorten(JOIN_GRACE),
             retry: Mutex::default(),
@@ -138,7 +121,7 @@ impl HostDeploys {
             }
             result => result?,
         }
-        Ok((deploys, requests))
+        Ok(Arc::new(deploys))
     }
 
     async fn resume(&self, settings: &mut RunSettings, host: &HostServices) -> Result<(), Failure> {
@@ -288,13 +271,12 @@ impl HostDeploys {
     }
 
     /// The part of `mgmt status`; `None` on a host that obeys no site.
-    pub(crate) fn status(&self) -> Option<DeployStatus> {
+    pub(crate) fn status(&self, own_graph: &GraphChoice) -> Option<DeployStatus> {
         let (site, state, offer) = (self.obedience(), self.state(), self.offer.lock().clone());
         if site.is_none() && offer.is_none() {
             return None;
         }
-        let own = self.own_graph.lock().source.clone();
-        let own = own.file().filter(|_| self.applies_versions && state.active().is_some());
+        let own = own_graph.source.file().filter(|_| self.applies_versions && state.active().is_some());
         let unread = own.map(|path| match GraphSite::open(path).directory() {
             Some(directory) => mgmt_site::site_files::list_directory(directory).unwrap_or_default(),
             None => Vec::from_iter(path.exists().then(|| path.to_owned())),
@@ -316,12 +298,5 @@ impl HostDeploys {
             .map_err(|error| Failure::path(&format!("unpack version {number} in"), &self.directory.path(""), &error));
         *self.damage.lock() = graph.as_ref().err().map(|failure| failure.to_string());
         graph.map(GraphChoice::unpacked)
-    }
-
-    pub(crate) async fn switch(&self, switch: SiteSwitch) -> Result<bool, String> {
-        let (reply, result) = oneshot::channel();
-        // A closed queue drops the reply, which ends the wait.
-        drop(self.switches.send((switch, reply)).await);
-        result.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()))
     }
 }

@@ -3,5 +3,4 @@
 pub mod blobs;
 pub mod bundle;
 pub mod folder;
-pub mod git;
 mod private_keys;

@@ -10,6 +10,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_host::HostServices;
+use mgmt_host::safety::restore_point::RestorePoint;
 use mgmt_host::system::files::ignore_missing;
 use mgmt_host::system::paths::normalize_path;
 use parking_lot::Mutex;
@@ -22,12 +23,12 @@ use super::history::ApplyHistory;
 use super::installed_site::{InstalledSite, has_changed_since};
 use super::open_apply::OpenApply;
 use super::site_directory::SiteDirectory;
-use super::store::{ApplyStore, LeftSite, forget_missing_sites};
+use super::store::{ApplyStore, LeftSite, finish_shelving, forget_missing_sites};
 use super::terms::ApplyTerms;
 use super::version::{ApplyOutcome, SiteVersion, VersionResult};
 use crate::change::machine::{ChangeMachine, ChangeStage, FailureDecision, HostStep, restart_failure};
 use crate::change::unloaded_files::UnloadedFile;
-use crate::deploy::agent_state::graph_choice::GraphChoice;
+use crate::graph_choice::GraphChoice;
 use crate::run_result::RunResult;
 use crate::service::pauses::{BootMoment, PauseFile};
 use crate::settings::RunSettings;
@@ -66,7 +67,25 @@ pub(crate) struct ApplyFindings {
     pub(crate) unverified: Vec<String>,
     /// `None` unless the apply got as far as finding out.
     pub(crate) unloaded: Option<Vec<UnloadedFile>>,
+    /// The resources that changed or failed. `None` if nobody knows how far the apply got.
+    pub(crate) attempted: Option<BTreeSet<String>>,
     pub(crate) not_undone: Vec<String>,
+}
+
+impl ApplyFindings {
+    /// The result of an apply whose verification has passed. `problem` is a failure that is no reason to roll back.
+    pub(crate) fn pass(&mut self, problem: Option<String>, has_skipped_checks: bool) -> VersionResult {
+        self.reason = self.reason.take().or(problem);
+        self.unverified.extend(self.unloaded.iter().flatten().map(ToString::to_string));
+        self.unverified.extend(has_skipped_checks.then(|| "the health checks (skipped)".to_owned()));
+        if self.failed_check.is_some() {
+            VersionResult::Failed
+        } else if self.unverified.is_empty() && self.reason.is_none() {
+            VersionResult::Verified
+        } else {
+            VersionResult::Unverified
+        }
+    }
 }
 
 /// The latest apply of this process.
@@ -78,14 +97,13 @@ pub(crate) struct ApplyExecution {
     pub(crate) report: Option<FinalReport>,
     /// The operator's answer, with their name.
     pub(crate) decision: Option<(FailureDecision, String)>,
-    /// What a run over SSH has found out about an apply that is still open when the run ends.
     pub(crate) findings: ApplyFindings,
 }
 
 pub(crate) struct LocalApplies {
     pub(crate) store: ApplyStore,
     /// `None` unless this is the host's agent.
-    site: Option<SiteDirectory>,
+    pub(crate) site: Option<SiteDirectory>,
     timer_divisor: TimerDivisor,
     /// Locked while it is saved.
     history: Mutex<ApplyHistory>,
@@ -104,15 +122,24 @@ impl LocalApplies {
         let store = ApplyStore::new(&settings.host_directory);
         let site = settings.service.as_ref().map(|start| SiteDirectory::of(&start.source));
         let history = if site.is_some() { Self::load_history(&store)? } else { ApplyHistory::default() };
+        if let Some(Err(error)) =
+            site.as_ref().map(|site| site.remove_scratch().and_then(|()| finish_shelving(&history, site)))
+        {
+            tracing::warn!("cannot clean up after an interrupted apply: {error}");
+        }
         let applies = Self { site, timer_divisor: settings.timer_divisor, ..Self::new(store, history) };
         if let Some(open) = applies.open_apply() {
-            applies.resume(&open, settings, host).await;
+            let failure = interruption(&open, settings);
+            if applies.resume(&open, failure, &host.safety.restore_point).await {
+                host.safety.set_repeats_no_commands(true);
+                GraphChoice::reread_setting(settings).into_iter().for_each(|choice| choice.apply_to(settings));
+            }
         }
         Ok(Arc::new(applies))
     }
 
     /// Only a history that is too new is an error.
-    pub(super) fn load_history(store: &ApplyStore) -> Result<ApplyHistory, Failure> {
+    pub(crate) fn load_history(store: &ApplyStore) -> Result<ApplyHistory, Failure> {
         match store.load() {
             Err(failure) if failure.exit != Exit::Outdated => {
                 tracing::warn!("{failure}");
@@ -122,7 +149,7 @@ impl LocalApplies {
         }
     }
 
-    pub(super) fn new(store: ApplyStore, history: ApplyHistory) -> Self {
+    pub(crate) fn new(store: ApplyStore, history: ApplyHistory) -> Self {
         let (orders, order_queue) = mpsc::channel(1);
         Self {
             store,
@@ -136,47 +163,44 @@ impl LocalApplies {
         }
     }
 
-    async fn resume(&self, open: &OpenApply, settings: &mut RunSettings, host: &HostServices) {
-        if open.stage != ChangeStage::RollingBack && !open.version.directory.is_at(&open.site.path) {
-            return self.abandon();
+    /// Continues an apply after the agent's start, unless there is a `failure`. Returns whether it restored the host.
+    pub(crate) async fn resume(&self, open: &OpenApply, mut failure: Option<String>, point: &RestorePoint) -> bool {
+        if open.stage != ChangeStage::RollingBack && !open.is_switched() {
+            self.abandon();
+            return false;
         }
-        let mut failure = interruption(open, settings);
         if !open.terms.can_roll_back() && failure.is_some() {
             let findings = ApplyFindings { reason: failure, ..ApplyFindings::default() };
             self.close(VersionResult::Unverified, findings);
-            return;
+            return false;
         }
         self.update_or_warn(|open| open.starts += 1);
-        let point = self.store.directory.path(self.store.restore_point());
+        let path = self.store.directory.path(self.store.restore_point());
         if open.terms.can_roll_back()
             && failure.is_none()
             && ChangeMachine::before_start(open.stage) == Some(HostStep::OpenRestorePoint)
         {
-            let result = host.safety.restore_point.open(&point);
-            failure = result.err().map(|error| Failure::path("use", &point, &error).to_string());
+            failure = point.open(&path).err().map(|error| Failure::path("use", &path, &error).to_string());
         }
-        if failure.is_some() || open.stage == ChangeStage::RollingBack {
+        let rolls_back = failure.is_some() || open.stage == ChangeStage::RollingBack;
+        if rolls_back {
             self.update_or_warn(|open| open.start_rollback(failure));
             self.restore().await;
-            host.safety.set_repeats_no_commands(true);
-            if let Some(choice) = GraphChoice::reread_setting(settings) {
-                choice.apply_to(settings);
-            }
         }
         let serial = self.history.lock().serial;
         *self.execution.lock() = ApplyExecution { serial, is_running: true, ..ApplyExecution::default() };
+        rolls_back
     }
 
     pub(crate) fn shorten(&self, time: Duration) -> Duration {
         self.timer_divisor.shorten(time)
     }
 
-    /// The history as it is true now: somebody may have replaced the site, or removed a kept one. Blocks.
+    /// The history as it is true now: somebody may have removed the site, or a kept one. Blocks.
     pub(crate) fn history(&self) -> ApplyHistory {
         let mut history = self.history.lock().clone();
         forget_missing_sites(&mut history);
-        let is_in_place = |version: &SiteVersion| self.site.iter().any(|site| version.directory.is_at(&site.path));
-        if self.site.is_some() && history.open.is_none() && !history.active_version().is_some_and(is_in_place) {
+        if history.open.is_none() && self.site.as_ref().is_some_and(|site| !site.is_directory()) {
             history.active = None;
         }
         history
@@ -211,7 +235,7 @@ impl LocalApplies {
         self.change(|known| *known = history)
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut ApplyHistory)) -> Result<(), Failure> {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut ApplyHistory)) -> Result<(), Failure> {
         let mut history = self.history.lock();
         change(&mut history);
         self.changed.notify_waiters();
@@ -266,7 +290,7 @@ impl LocalApplies {
         let mut history = self.history.lock().clone();
         let mut open = history.open.take()?;
         open.version.failed_check = findings.failed_check.filter(|_| result == VersionResult::Failed);
-        if result == VersionResult::RolledBack && open.version.directory.is_at(&open.site.path) {
+        if result == VersionResult::RolledBack && open.is_switched() {
             result = VersionResult::Failed;
         }
         let left = block_in_place(|| self.store.enter(&mut history, &open, result));
@@ -312,10 +336,10 @@ impl LocalApplies {
 
     /// The version in the site directory, and that directory. Blocks.
     fn installed(&self) -> Option<(SiteVersion, &Path)> {
-        let site = &self.site.as_ref()?.path;
+        let site = self.site.as_ref().filter(|site| site.is_directory())?;
         let history = self.history.lock();
-        let mut candidates = history.open.iter().map(|open| &open.version).chain(history.active_version());
-        Some((candidates.find(|version| version.directory.is_at(site))?.clone(), site))
+        let open = history.open.as_ref().filter(|open| open.is_switched());
+        Some((open.map(|open| &open.version).or_else(|| history.active_version())?.clone(), &site.path))
     }
 
     /// The site directory and the operator's directory from which it was copied, unless one of these graph files was
@@ -331,10 +355,10 @@ impl LocalApplies {
 
     /// The files in the site directory that were edited or added since mgmt installed it. Blocks.
     pub(crate) fn hand_edits(&self, managed: &[PathBuf]) -> Vec<PathBuf> {
-        let Some(SiteDirectory { path, .. }) = &self.site else { return Vec::new() };
-        let Some(record) = InstalledSite::find(path, self.store.directory.host_directory()) else { return Vec::new() };
-        let installed_ms = self.installed().filter(|(it, _)| it.hash.is_some()).map_or(0, |(it, _)| it.time_ms);
-        record.edits(path, managed, installed_ms).unwrap_or_else(|error| {
+        let Some((version, path)) = self.installed() else { return Vec::new() };
+        let records = InstalledSite::load(self.store.directory.host_directory());
+        let Some(record) = records.iter().rfind(|it| Some(it.hash()) == version.hash) else { return Vec::new() };
+        record.edits(path, managed, version.time_ms).unwrap_or_else(|error| {
             tracing::warn!("cannot look for edits in {}: {error}", path.display());
             Vec::new()
         })

@@ -15,7 +15,7 @@ use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, prune_name, syntax_pro
 
 use super::site_directory::PRIVATE_MODE;
 use super::{CopyDestination, SiteOffer};
-use crate::deploy::files::folder::VERSION_CONTROL_NAMES;
+use crate::git_checkout::VERSION_CONTROL_NAMES;
 use crate::prune::Operator;
 
 /// The part of an author's files that is copied. All paths are real ones.

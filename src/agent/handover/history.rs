@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_mesh::messages::abridged;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +50,23 @@ impl ApplyHistory {
 
     pub fn active_version(&self) -> Option<&SiteVersion> {
         self.version(self.active?)
+    }
+
+    /// The version in the site directory, even if it is not verified yet.
+    pub fn installed(&self) -> Option<&SiteVersion> {
+        self.open.as_ref().map(|open| &open.version).or_else(|| self.active_version())
+    }
+
+    /// # Errors
+    /// The installed version is no longer the one against which a plan was made.
+    pub fn check_installed(&self, planned: Option<&SiteVersion>) -> Result<(), Failure> {
+        if self.installed().map(|version| version.number) == planned.map(|version| version.number) {
+            return Ok(());
+        }
+        let by = self.installed().and_then(|version| version.by.as_deref()).unwrap_or("somebody");
+        let message =
+            format!("{by} changed the site after this plan was made: run the command again to see a new plan");
+        Err(Failure::new(Exit::TryAgain, message))
     }
 
     pub(crate) fn next_number(&self) -> u64 {
@@ -108,25 +126,13 @@ impl ApplyHistory {
 mod tests {
     use super::*;
     use crate::handover::installed_site::DirectoryId;
-    use crate::handover::terms::SiteSource;
     use VersionResult::{Failed, RolledBack, Unverified, Verified};
 
     const SHELF: &str = "/etc/mgmt/.sites";
 
     fn version(number: u64, result: VersionResult) -> SiteVersion {
-        SiteVersion {
-            number,
-            source: SiteSource::default(),
-            graph: "graph.yaml".into(),
-            by: None,
-            time_ms: number,
-            result,
-            failed_check: None,
-            is_edited: false,
-            kept_at: None,
-            hash: None,
-            directory: DirectoryId::of(Path::new("/")).unwrap(),
-        }
+        let directory = DirectoryId::of(Path::new("/")).unwrap();
+        SiteVersion { time_ms: number, result, ..SiteVersion::new(number, "graph.yaml".into(), directory) }
     }
 
     fn history_of(results: &[VersionResult]) -> ApplyHistory {

@@ -1,9 +1,9 @@
 //! The record of a site that `apply --agent` installed. Only a directory that matches its record may be deleted.
 //!
-//! The record is outside the site, and describes the directory and each entry's contents. A missing, damaged or
+//! The record is outside the site, and describes each entry's contents, so it also fits a site from a backup. A missing, damaged or
 //! outdated record therefore matches nothing, and the directory is kept. All functions block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,7 +18,7 @@ use crate::content_hash::ContentHash;
 
 const OVERLAYFS_MAGIC: rustix::fs::FsWord = 0x794c_7630;
 
-/// Tells a directory from a copy of it. A rename changes neither field.
+/// Tells which of two exchanged directories is which, during one apply. A rename changes neither field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DirectoryId {
     inode: u64,
@@ -92,6 +92,11 @@ fn entries_below(top: &Path, is_chosen: impl Fn(&Path) -> bool) -> io::Result<Ve
     Ok(entries)
 }
 
+/// `None` if the site cannot be read.
+pub(crate) fn site_hash(site: &Path) -> Option<ContentHash> {
+    InstalledSite::of(site).ok().map(|record| record.hash())
+}
+
 /// Whether two files or trees have the same contents. False if one of them cannot be read.
 pub fn have_same_contents(one: &Path, other: &Path) -> bool {
     let read = |top: &Path| -> io::Result<_> {
@@ -121,9 +126,8 @@ impl InstalledSite {
         Ok(Self { directory: DirectoryId::of(copy)?, entries: entries.collect() })
     }
 
-    /// The record of the directory at this path, if mgmt installed it.
-    pub(crate) fn find(directory: &Path, state_directory: &Path) -> Option<Self> {
-        Self::file(state_directory).load_or_warn()?.into_iter().find(|record| record.is_at(directory))
+    pub(crate) fn load(state_directory: &Path) -> Vec<Self> {
+        Self::file(state_directory).load_or_warn().unwrap_or_default()
     }
 
     pub(crate) const fn directory(&self) -> DirectoryId {
@@ -135,14 +139,10 @@ impl InstalledSite {
         ContentHash::of(serde_json::to_vec(&self.entries).expect("the keys are strings"))
     }
 
-    /// Whether this is the recorded directory, whatever it contains now.
-    pub(crate) fn is_at(&self, directory: &Path) -> bool {
-        self.directory.is_at(directory)
-    }
-
-    /// Whether this is the recorded directory, and nothing in it was added or edited except for the `managed` paths.
-    pub(crate) fn matches(&self, directory: &Path, managed: &[PathBuf]) -> io::Result<bool> {
-        Ok(self.is_at(directory) && self.edits(directory, managed, 0)?.is_empty())
+    /// Whether nothing in `found` was added or edited, except for the `managed` paths.
+    pub(crate) fn covers(&self, found: &Self, managed: &[PathBuf]) -> bool {
+        let managed: BTreeSet<_> = managed.iter().map(|path| path_hash(path)).collect();
+        found.entries.iter().all(|(path, contents)| self.entries.get(path) == Some(contents) || managed.contains(path))
     }
 
     /// The relative paths that were added or edited, except for the `managed` ones. Entries that have not changed since
@@ -156,8 +156,8 @@ impl InstalledSite {
         let is_known = |(path, contents): &(PathBuf, EntryContents)| {
             self.entries.get(&path_hash(path)) == Some(contents) || managed.contains(path)
         };
-        let entries =
-            entries_below(directory, |path| trusted_until_ms == 0 || has_changed_since(path, trusted_until_ms))?;
+        let is_copy = !self.directory.is_at(directory);
+        let entries = entries_below(directory, |path| is_copy || has_changed_since(path, trusted_until_ms))?;
         let mut edits: Vec<_> = entries.into_iter().filter(|entry| !is_known(entry)).map(|(path, _)| path).collect();
         edits.sort();
         Ok(edits)
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_recorded_directory_without_foreign_contents_matches() {
+    fn only_a_directory_without_foreign_contents_matches() {
         for (change, is_match) in [
             ("chmod 755 site; touch site/graph.yaml", true),
             ("mv site other; mv other site", true),
@@ -183,8 +183,7 @@ mod tests {
             ("echo b >site/files/a; touch -r site/graph.yaml site/files/a", false),
             ("mv site/files/a site/files/b", false),
             ("ln -sf graph.yaml site/link", false),
-            ("cp -a site copy; rm -r site; mv copy site", false),
-            ("mv site other; ln -s other site", false),
+            ("cp -a site copy; rm -r site; mv copy site", true),
         ] {
             let directory = tempfile::tempdir().unwrap();
             let shell = |line| {
@@ -194,7 +193,11 @@ mod tests {
             let site = directory.path().join("site");
             let record = InstalledSite::of(&site).unwrap();
             shell(change);
-            assert_eq!(record.matches(&site, &["files/generated".into()]).unwrap(), is_match, "{change}");
+            assert_eq!(
+                record.covers(&InstalledSite::of(&site).unwrap(), &["files/generated".into()]),
+                is_match,
+                "{change}"
+            );
         }
     }
 }

@@ -9,11 +9,12 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::rough_duration;
 use serde::{Deserialize, Serialize};
 
-use super::installed_site::DirectoryId;
+use super::installed_site::{DirectoryId, site_hash};
 use super::site_directory::SiteDirectory;
 use super::site_policy::SitePolicy;
 use super::terms::{ApplyTerms, LoginTerms, OnFailure};
 use super::version::{LoginOutcome, SiteVersion};
+use crate::change::baseline::Baseline;
 use crate::change::login_groups::LoginGroups;
 use crate::change::machine::ChangeStage;
 use crate::change::notes::{LoginState, LoginVerdict};
@@ -26,7 +27,7 @@ pub(crate) const QUESTION_TIME: Duration = Duration::from_secs(60);
 pub const LOGIN_TIME: Duration = Duration::from_secs(120);
 
 /// What a rollback returns to, besides the restore point.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PreviousSite {
     /// `None` before the first apply.
     pub(crate) directory: Option<DirectoryId>,
@@ -54,8 +55,8 @@ pub struct OpenApply {
     /// Where the site that is not active waits: the new one before the switch, and the previous one afterwards.
     pub(crate) staged: PathBuf,
     pub(crate) previous: PreviousSite,
-    /// The resources that were already failing, and that the version does not change.
-    pub(crate) ignored: BTreeSet<String>,
+    #[serde(flatten)]
+    pub(crate) baseline: Baseline,
     pub(crate) stage: ChangeStage,
     pub(crate) began: BootMoment,
     /// How often the agent has started since then.
@@ -114,18 +115,19 @@ impl OpenApply {
         site: SiteDirectory,
         staged: PathBuf,
         previous: PreviousSite,
+        baseline: Baseline,
     ) -> Self {
         Self {
             by: version.by.clone().unwrap_or_default(),
             version,
             login: terms.awaits_operator().then_some(LoginState::Expected),
+            baseline: Baseline { revocations: terms.access.revocations.clone(), ..baseline },
             terms,
             is_manual_rollback: false,
             policy,
             site,
             staged,
             previous,
-            ignored: BTreeSet::new(),
             stage: ChangeStage::Applying,
             began: BootMoment::now(),
             starts: 0,
@@ -139,9 +141,13 @@ impl OpenApply {
         }
     }
 
-    /// Whether a failure of this resource has nothing to do with the change.
-    pub(crate) fn ignores(&self, resource: &str) -> bool {
-        self.ignored.contains(resource) || self.terms.is_unrelated(resource)
+    /// Whether the site directory holds the new version. Blocks.
+    pub(crate) fn is_switched(&self) -> bool {
+        let SiteVersion { directory, hash, .. } = self.version;
+        let is_known =
+            || directory.is_at(&self.staged) || self.previous.directory.is_some_and(|it| it.is_at(&self.site.path));
+        // A host from a backup has other directories.
+        directory.is_at(&self.site.path) || (!is_known() && hash.is_some() && site_hash(&self.site.path) == hash)
     }
 
     /// Whether verification has no result yet.
@@ -238,10 +244,11 @@ impl OpenApply {
         }
     }
 
-    /// Records a failed verification. The operator gets `question_time` to object to the rollback.
+    /// Records a failed verification. The operator gets `question_time` to object to the rollback. The first reason
+    /// stays.
     pub(crate) fn fail(&mut self, reason: String, question_time: Duration) {
         self.stage = ChangeStage::Failed;
-        self.reason = Some(reason);
+        self.reason.get_or_insert(reason);
         self.deadline = (self.terms.on_failure == OnFailure::Ask).then(|| (BootMoment::now(), question_time));
     }
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::installed_site::InstalledSite;
+use crate::content_hash::ContentHash;
 use crate::service::settings::SettingsSource;
 
 /// Begins the name of the directory in which a copy is made. It lies beside the site, so that a rename is possible.
@@ -53,6 +54,10 @@ impl SiteDirectory {
         self.path.parent().expect("it lies beside the settings file")
     }
 
+    pub(crate) fn is_directory(&self) -> bool {
+        self.path.symlink_metadata().is_ok_and(|entry| entry.is_dir())
+    }
+
     /// The directory with the earlier sites.
     pub(crate) fn shelf(&self) -> PathBuf {
         self.parent().join(SHELF)
@@ -64,14 +69,21 @@ impl SiteDirectory {
         parent.map_or_else(|| self.path.clone(), |(parent, name)| parent.join(name))
     }
 
-    /// A private directory for a new copy. Those that a killed agent has left are removed.
+    /// Removes the unfinished copies that a killed agent has left.
+    pub(crate) fn remove_scratch(&self) -> io::Result<()> {
+        let is_scratch =
+            |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(SCRATCH_PREFIX));
+        if_present(paths_in(self.parent()))?
+            .into_iter()
+            .flatten()
+            .filter(is_scratch)
+            .try_for_each(std::fs::remove_dir_all)
+    }
+
+    /// A private directory for a new copy.
     pub(crate) fn scratch(&self) -> Result<TempDir, Failure> {
         let create = || {
             std::fs::create_dir_all(self.parent())?;
-            let is_scratch = |path: &PathBuf| {
-                path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(SCRATCH_PREFIX))
-            };
-            paths_in(self.parent())?.into_iter().filter(is_scratch).try_for_each(std::fs::remove_dir_all)?;
             let private = std::fs::Permissions::from_mode(PRIVATE_MODE);
             tempfile::Builder::new().prefix(SCRATCH_PREFIX).permissions(private).tempdir_in(self.parent())
         };
@@ -108,19 +120,30 @@ impl SiteDirectory {
     /// Records a finished copy, and moves it to the name under which the previous site may have to stay.
     ///
     /// The exchange so never puts the previous site into a scratch directory, which would be deleted after a crash.
-    pub(crate) fn stage(&self, copy: &Path, state_directory: &Path) -> Result<StagedSite, Failure> {
+    pub(crate) fn stage(
+        &self,
+        copy: &Path,
+        active: Option<ContentHash>,
+        state_directory: &Path,
+    ) -> Result<StagedSite, Failure> {
         let file = InstalledSite::file(state_directory);
-        let mut records = file.load_or_warn().unwrap_or_default();
-        records.retain(|record| record.is_at(&self.path));
+        let mut records = InstalledSite::load(state_directory);
+        records.retain(|record| active.is_none_or(|hash| hash == record.hash()));
         let record = InstalledSite::of(copy).map_err(|error| Failure::path("read", copy, &error))?;
         records.push(record.clone());
         if let Err(error) = file.save(&records) {
             tracing::warn!("{error}. The next `mgmt apply --agent` will keep this site");
         }
-        let mut names = (1..).map(|number| self.path.with_extension(format!("before-{number}")));
-        let path = names.find(|path| path.symlink_metadata().is_err()).expect("there are more numbers than files");
+        let path = self
+            .staging_names()
+            .find(|path| path.symlink_metadata().is_err())
+            .expect("there are more numbers than files");
         std::fs::rename(copy, &path).map_err(|error| Failure::path("create", &path, &error))?;
         Ok(StagedSite { path, record })
+    }
+
+    pub(crate) fn staging_names(&self) -> impl Iterator<Item = PathBuf> {
+        (1..).map(|number| self.path.with_extension(format!("before-{number}")))
     }
 
     /// The value of the `graph` setting for this graph within the copy.
@@ -193,20 +216,6 @@ pub(crate) struct StagedSite {
     /// After the exchange, the previous site is there.
     pub(crate) path: PathBuf,
     pub(crate) record: InstalledSite,
-}
-
-/// Whether an inactive site is one of mgmt's own, unedited copies. Anything else may be somebody's only copy. `managed`
-/// are the paths that its graph managed within it. `None` if nothing is there.
-pub(crate) fn is_own_copy(site: &Path, state_directory: &Path, managed: &[PathBuf]) -> io::Result<Option<bool>> {
-    let Some(found) = if_present(site.symlink_metadata())? else { return Ok(None) };
-    if found.is_dir() {
-        std::fs::set_permissions(site, std::fs::Permissions::from_mode(PRIVATE_MODE))?;
-    }
-    match InstalledSite::find(site, state_directory) {
-        Some(record) => record.matches(site, managed).map(Some),
-        // The target of a symlink is not deleted.
-        None => Ok(Some(found.is_symlink())),
-    }
 }
 
 fn is_graph_line(line: &str) -> bool {

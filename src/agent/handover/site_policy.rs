@@ -10,19 +10,10 @@ use mgmt_site::host_choice::{HostLabels, HostSelector};
 use serde::{Deserialize, Serialize};
 
 use super::terms::ApplyTerms;
-use crate::change::checks::passes_before_change;
+use crate::change::checks::{HealthCheck, passes_before_change};
 
 /// Without `deploy.limit`, a change that can be rolled back fails if it is still being applied after this time.
 const DEFAULT_LIMIT: Duration = Duration::from_secs(30 * 60);
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HealthCheck {
-    pub(crate) command: String,
-    /// Whether it is expected to pass before the change too.
-    pub(crate) before: bool,
-    /// Whether a rollback would not help: the check already failed before, or the change only revokes access.
-    pub(crate) is_excused: bool,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SitePolicy {

@@ -9,18 +9,21 @@
 //! | `/etc/mgmt/site.before-N/` | any other replaced site. mgmt never deletes it |
 
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::failure::Failure;
 use mgmt_host::system::files::state::{Damage, StateFile};
-use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in};
+use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in, sync_directory};
 
 use super::history::ApplyHistory;
+use super::installed_site::{InstalledSite, site_hash};
 use super::open_apply::OpenApply;
-use super::site_directory::is_own_copy;
+use super::site_directory::{PRIVATE_MODE, SiteDirectory};
 use super::version::VersionResult;
 use crate::change::directory::{ChangeDirectory, Rollback};
 use crate::change::rescue::RescuedChange;
+use crate::content_hash::ContentHash;
 use crate::service::pauses::{HostPause, PauseFile};
 
 /// How a site gets to the host.
@@ -35,7 +38,8 @@ pub(crate) enum ApplyRoute {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LeftSite {
     Missing,
-    Discard,
+    /// It is mgmt's own copy, with these contents if they were read.
+    Discard(Option<ContentHash>),
     /// Move it to this path.
     Shelve(PathBuf),
     /// It may hold work that exists nowhere else.
@@ -74,14 +78,10 @@ impl ApplyStore {
         StateFile::new(self.directory.path(name), 1, Damage::Discard(loss))
     }
 
-    /// The history, without the places of kept sites that somebody has removed.
-    ///
     /// # Errors
     /// The file cannot be read, or is too new.
     pub fn load(&self) -> Result<ApplyHistory, Failure> {
-        let mut history = self.file().load()?.unwrap_or_default();
-        forget_missing_sites(&mut history);
-        Ok(history)
+        Ok(self.file().load()?.unwrap_or_default())
     }
 
     pub(crate) fn save(&self, history: &ApplyHistory) -> Result<(), Failure> {
@@ -140,8 +140,9 @@ impl ApplyStore {
                 previous.result = VersionResult::RolledBack;
             }
             match left {
-                _ if !previous.directory.is_at(&open.staged) => {}
-                LeftSite::Discard => {
+                LeftSite::Missing | LeftSite::Discard(None) => {}
+                LeftSite::Discard(hash) => {
+                    previous.kept_hash = hash;
                     let shelved = open.site.shelf().join(previous.number.to_string());
                     previous.kept_at = Some(shelved.clone());
                     left = LeftSite::Shelve(shelved);
@@ -157,20 +158,27 @@ impl ApplyStore {
         left
     }
 
-    /// Whether the staged site may be deleted.
+    /// Whether the staged site may be deleted. Anything but mgmt's own, unedited copy may be somebody's only one.
     pub(crate) fn inspect(&self, open: &OpenApply) -> LeftSite {
-        if self.route == ApplyRoute::Ssh {
-            return if open.staged.exists() { LeftSite::Discard } else { LeftSite::Missing };
-        }
-        match is_own_copy(&open.staged, self.directory.host_directory(), &open.previous.managed) {
-            Ok(None) => LeftSite::Missing,
-            Ok(Some(true)) => LeftSite::Discard,
-            Ok(Some(false)) => LeftSite::Stays,
-            Err(error) => {
-                tracing::warn!("cannot read {}: {error}", open.staged.display());
-                LeftSite::Stays
+        let site = &open.staged;
+        let inspect = || {
+            let Some(entry) = if_present(site.symlink_metadata())? else { return Ok(LeftSite::Missing) };
+            // The target of a symlink is not deleted.
+            if self.route == ApplyRoute::Ssh || entry.is_symlink() {
+                return Ok(LeftSite::Discard(None));
+            } else if !entry.is_dir() {
+                return Ok(LeftSite::Stays);
             }
-        }
+            std::fs::set_permissions(site, std::fs::Permissions::from_mode(PRIVATE_MODE))?;
+            let found = InstalledSite::of(site)?;
+            let records = InstalledSite::load(self.directory.host_directory());
+            let is_own = records.iter().any(|record| record.covers(&found, &open.previous.managed));
+            Ok(if is_own { LeftSite::Discard(Some(found.hash())) } else { LeftSite::Stays })
+        };
+        inspect().unwrap_or_else(|error: io::Error| {
+            tracing::warn!("cannot read {}: {error}", site.display());
+            LeftSite::Stays
+        })
     }
 
     /// Removes what a finished apply no longer needs. A failure only wastes space.
@@ -186,16 +194,38 @@ impl ApplyStore {
 
 pub(crate) fn forget_missing_sites(history: &mut ApplyHistory) {
     for version in &mut history.versions {
-        version.kept_at.take_if(|path| !version.directory.is_at(path));
+        version.kept_at.take_if(|path| !path.is_dir());
     }
+}
+
+/// After a crash, a site that the history has on the shelf may still be beside the active one.
+pub(crate) fn finish_shelving(history: &ApplyHistory, site: &SiteDirectory) -> io::Result<()> {
+    for version in history.versions.iter().filter(|_| history.open.is_none()) {
+        let Some(shelved) = version.kept_at.as_ref().filter(|it| it.starts_with(site.shelf()) && !it.exists()) else {
+            continue;
+        };
+        let hash = version.kept_hash.or(version.hash);
+        let mut staged = site.staging_names().take_while(|path| path.exists());
+        if let Some(found) = staged.find(|path| hash.is_some() && site_hash(path) == hash) {
+            move_to_shelf(&found, shelved, site)?;
+        }
+    }
+    Ok(())
+}
+
+fn move_to_shelf(from: &Path, to: &Path, site: &SiteDirectory) -> io::Result<()> {
+    create_private_directories(&site.shelf())?;
+    ignore_missing(std::fs::remove_dir_all(to))?;
+    std::fs::rename(from, to)?;
+    sync_directory(&site.shelf()).and_then(|()| site.sync())
 }
 
 /// An exchange undoes itself when it is repeated, so this looks at which directory is the site.
 fn restore_site(open: &OpenApply) -> Result<(), Failure> {
-    if !open.version.directory.is_at(&open.site.path) {
+    if !open.is_switched() {
         return Ok(());
     }
-    let is_gone = open.previous.directory.is_some_and(|directory| !directory.is_at(&open.staged));
+    let is_gone = open.previous.directory.is_some() && open.staged.symlink_metadata().is_err();
     let result = if is_gone {
         Err(io::Error::new(io::ErrorKind::NotFound, format!("{} was removed", open.staged.display())))
     } else {
@@ -208,14 +238,12 @@ fn restore_site(open: &OpenApply) -> Result<(), Failure> {
 fn shelve(history: &ApplyHistory, open: &OpenApply, left: &LeftSite) -> io::Result<()> {
     let shelf = open.site.shelf();
     let target = match left {
-        LeftSite::Discard => Some(shelf.join("discarded")),
+        LeftSite::Discard(_) => Some(shelf.join("discarded")),
         LeftSite::Shelve(path) => Some(path.clone()),
         LeftSite::Missing | LeftSite::Stays => None,
     };
     if let Some(target) = target {
-        create_private_directories(&shelf)?;
-        ignore_missing(std::fs::remove_dir_all(&target))?;
-        std::fs::rename(&open.staged, target)?;
+        move_to_shelf(&open.staged, &target, &open.site)?;
     }
     let Some(sites) = if_present(paths_in(&shelf))? else { return Ok(()) };
     let is_needed = |path: &PathBuf| history.versions.iter().any(|version| version.kept_at.as_ref() == Some(path));

@@ -85,11 +85,6 @@ impl ApplyTerms {
         self.access.revocations.is_some()
     }
 
-    /// Whether the plan only revokes access, and this resource has no part in that.
-    pub(crate) fn is_unrelated(&self, resource: &str) -> bool {
-        self.access.revocations.as_ref().is_some_and(|own| !own.contains(resource))
-    }
-
     /// Whether the change is kept only after the operator has proved to have access.
     pub const fn awaits_operator(&self) -> bool {
         matches!(self.login, LoginTerms::Test | LoginTerms::Contact) && self.can_roll_back()

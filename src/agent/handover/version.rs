@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use mgmt_base::control::status::SiteStatus;
 use mgmt_base::diagnostic::Printable;
-use mgmt_base::time::rfc3339_of_ms;
+use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use serde::{Deserialize, Serialize};
 
-use super::installed_site::DirectoryId;
+use super::installed_site::{DirectoryId, site_hash};
 use super::terms::SiteSource;
 use crate::content_hash::ContentHash;
-use crate::deploy::files::git::{Ancestry, GitCheckout};
+use crate::git_checkout::{Ancestry, GitCheckout};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -51,11 +51,39 @@ pub struct SiteVersion {
     pub is_edited: bool,
     /// Where its site is while another version is active.
     pub kept_at: Option<PathBuf>,
+    /// The contents at `kept_at`, if nobody is meant to edit them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_hash: Option<ContentHash>,
+    /// The contents when mgmt installed it.
     pub(crate) hash: Option<ContentHash>,
+    /// Matters only while its apply is open.
     pub(crate) directory: DirectoryId,
 }
 
 impl SiteVersion {
+    /// A version of unknown origin, which begins now.
+    pub(crate) fn new(number: u64, graph: PathBuf, directory: DirectoryId) -> Self {
+        Self {
+            number,
+            source: SiteSource::default(),
+            graph,
+            by: None,
+            time_ms: unix_ms(),
+            result: VersionResult::Unverified,
+            failed_check: None,
+            is_edited: false,
+            kept_at: None,
+            kept_hash: None,
+            hash: None,
+            directory,
+        }
+    }
+
+    /// Whether its kept site is damaged or edited. Blocks.
+    pub fn is_altered(&self) -> bool {
+        self.kept_at.as_ref().zip(self.kept_hash).is_some_and(|(path, hash)| site_hash(path) != Some(hash))
+    }
+
     /// The warning if this checkout certainly lacks the version's commit. A shallow clone cannot tell.
     pub fn undone_by(&self, checkout: &GitCheckout) -> Option<String> {
         let commit = self.source.commit.as_deref().filter(|commit| *commit != checkout.commit())?;

@@ -2,10 +2,10 @@
 //! operators. The decisions are in [`crate::deploy`].
 
 mod commands;
-mod executor;
 mod follower;
 mod planning;
 mod requests;
+mod runner;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,8 +20,14 @@ use crate::deploy::peers::{changed_below, fetch_bundle, with_blobs};
 use crate::deploy::records::{SiteRecords, all_sites};
 use crate::deploy::signed::manifest::BundleId;
 
+use crate::change::rescue::Rescue;
 use crate::deploy::agent_state::HostDeploys;
-use crate::run::control_handler::AgentControlHandler;
+
+pub(super) use commands::FleetQuestions;
+use follower::SiteFollower;
+pub(super) use planning::VersionPlanner;
+pub(super) use requests::FleetRequests;
+use runner::DeployRunner;
 
 /// The delay before a member of the Raft group tries again to fetch files that it lacks.
 const FILES_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -75,25 +81,21 @@ impl HostDeploys {
     }
 }
 
-impl AgentControlHandler {
-    /// Starts the tasks that follow the site, lead deploys and keep their files.
-    pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
-        let mut tasks = JoinSet::new();
-        let member = Arc::clone(self);
-        tasks.spawn(Box::pin(executor::run_machine(Arc::clone(self))));
-        tasks.spawn(async move {
-            let (deploys, mut previous) = (&member.deploys, None);
-            loop {
-                let node = deploys.mesh.wait_for_any_member(previous.take().as_ref()).await;
-                tokio::select! {
-                    () = deploys.mesh.wait_for_end_of(&node) => {}
-                    () = Box::pin(lead_deploys(&node)) => {}
-                    () = Box::pin(deploys.keep_files(&node)) => {}
-                }
-                // The next node needs the files that this one holds open.
-                previous = deploys.mesh.node().filter(|next| Arc::ptr_eq(next, &node));
+/// Starts the tasks that follow the site, lead deploys and keep their files.
+pub(super) fn start_tasks(tasks: &mut JoinSet<()>, planner: &Arc<VersionPlanner>, rescue: Option<Rescue>) {
+    tasks.spawn(Box::pin(DeployRunner::new(SiteFollower::new(planner), rescue).run()));
+    let deploys = Arc::clone(&planner.deploys);
+    tasks.spawn(async move {
+        let mut previous = None;
+        loop {
+            let node = deploys.mesh.wait_for_any_member(previous.take().as_ref()).await;
+            tokio::select! {
+                () = deploys.mesh.wait_for_end_of(&node) => {}
+                () = Box::pin(lead_deploys(&node)) => {}
+                () = Box::pin(deploys.keep_files(&node)) => {}
             }
-        });
-        tasks
-    }
+            // The next node needs the files that this one holds open.
+            previous = deploys.mesh.node().filter(|next| Arc::ptr_eq(next, &node));
+        }
+    });
 }

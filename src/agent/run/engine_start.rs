@@ -13,32 +13,31 @@ use mgmt_host::HostServices;
 use mgmt_mesh::control::api::MeshControl;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 
-use super::control_handler::guards::GuardAnswers;
 use crate::exchange::ExchangeReport;
-use crate::handover::applies::LocalApplies;
-use crate::handover::steps::Handovers;
+use crate::graph_choice::GraphChoice;
 use crate::service::pauses::PauseFile;
 use crate::service::unfinished::UnfinishedFile;
 
-use super::control_handler::AgentControlHandler;
 use super::event_reporter::{EventReporter, RunCounters};
 use super::pauses::AgentPauses;
 use super::records::HostRecords;
-use crate::deploy::agent_state::HostDeploys;
+use super::running_graph::{GraphLoad, RunningGraph};
+use super::site_switch::SiteSwitchRequest;
 use crate::service::pending_refreshes::PendingRefreshFile;
 use crate::settings::RunSettings;
 
-/// Starts the engine without a graph. Returns the handler of control requests, which reports on the engine.
+/// Starts the engine without a graph.
 pub(super) fn start_engine(
     settings: &mut RunSettings,
     host: &Arc<HostServices>,
     refresh_file: &PendingRefreshFile,
     exchange_report: Arc<ExchangeReport>,
     mesh: MeshControl,
-    (deploys, handovers, applies): (HostDeploys, Handovers, Arc<LocalApplies>),
+    (own_graph, switches): (GraphChoice, mpsc::Sender<SiteSwitchRequest>),
     pruner: crate::prune::Pruner,
-) -> Result<Arc<AgentControlHandler>, Failure> {
+) -> Result<Arc<RunningGraph>, Failure> {
     let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));
     let pauses = PauseFile::in_directory(&settings.host_directory);
     if host.is_service {
@@ -67,34 +66,28 @@ pub(super) fn start_engine(
         .map_err(|error| operation_failure("start threads", &error))?;
     engine.set_failure_store(Box::new(failure_store(settings)?));
     engine.set_flapping_quiet_time(settings.timer_divisor.shorten(FLAPPING_QUIET_TIME));
-    Ok(Arc::new(AgentControlHandler {
+    Ok(Arc::new(RunningGraph {
         mesh,
         pauses: AgentPauses::new(pauses, Arc::clone(&engine), Arc::clone(&records)),
         drainer: crate::drain::Drainer::install(host, &engine),
         engine,
         records,
-        graph_started: Mutex::new(Clock::wall()),
         warnings: Mutex::default(),
-        unread_files: Mutex::default(),
-        graph_warnings: Mutex::default(),
-        etcd_listener: Mutex::default(),
-        guards: GuardAnswers::default(),
         events,
         counters,
         host: Arc::clone(host),
         hostname: settings.hostname.clone(),
         state_dir: settings.host_directory.clone(),
-        options: Mutex::new(settings.options.clone()),
-        deploys,
-        handovers,
-        applies,
+        load: GraphLoad {
+            options: Mutex::new(settings.options.clone()),
+            own_graph: Mutex::new(own_graph),
+            started: Mutex::new(Clock::wall()),
+            error: Mutex::new(None),
+            is_compiling: false.into(),
+            awaits_quiet_site: false.into(),
+        },
+        switches,
         pruner,
-        awaits_quiet_site: false.into(),
-        probed_at: Arc::default(),
-        remnants_changed: tokio::sync::Notify::new(),
-        started: Clock::wall(),
-        graph_error: Mutex::new(None),
-        is_compiling: false.into(),
         exchange_report,
     }))
 }

@@ -14,10 +14,16 @@ use mgmt_engine::Clock;
 use mgmt_engine::report::{Report, ReportKind};
 use mgmt_engine::resource::Cause;
 use mgmt_engine::runner::Observer;
+use mgmt_host::system::systemd::ServiceManager;
+use mgmt_resources::kinds::svc::name::exclusive_name;
 
 use super::records::HostRecords;
 use crate::exchange::ExchangeReport;
+use crate::run::running_graph::RunningGraph;
+use crate::service::history::entry::HistoryEntry;
 use crate::settings::EventListener;
+
+const CRASHES_QUEUED_MAX: usize = 256;
 
 /// Counters for the whole run.
 #[derive(Debug, Default)]
@@ -84,6 +90,24 @@ impl Observer for EventReporter {
             append_status(path, converged);
         }
     }
+}
+
+/// Adds the crashes of services to the events. systemd may restart one without any check or repair by mgmt.
+pub(super) async fn record_crashes(running: Arc<RunningGraph>) {
+    let record = async |manager: &ServiceManager, session| {
+        let (reports, mut crashes) = tokio::sync::mpsc::channel(CRASHES_QUEUED_MAX);
+        manager.report_crashes(reports);
+        while let Some((service, result)) = crashes.recv().await {
+            let index = running.records.index();
+            let Some(id) = index.owner_of(&exclusive_name(&service.owner, session)) else { continue };
+            let text = Some(format!("{}, Result={result}", service.unit));
+            let event = EventRecord { text, ..EventRecord::new(id.to_string(), EventKind::Crashed, Clock::wall()) };
+            tracing::info!("{}", Escaped(&event.to_string()));
+            running.records.history.push(HistoryEntry::of_event(event.clone(), index.get(id)));
+            running.events.push(event);
+        }
+    };
+    tokio::join!(record(running.host.systemd.system(), false), record(running.host.systemd.session(), true));
 }
 
 /// Appends a line to the `--converged-status-file`.

@@ -74,7 +74,7 @@ impl Agent {
             StartDecision::JoinSeeds { seeds, token },
             MeshHandle::from_host_extensions(&self.host),
         )?;
-        self.control.set_warning("mesh", None);
+        self.running.set_warning("mesh", None);
         self.update_requests();
         Ok(())
     }
@@ -97,9 +97,9 @@ impl Agent {
         let mesh = Mesh::start(settings, Some(decision))
             .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot start threads: {error}")))?;
         mesh_handle.set(Some(&mesh));
-        let status_provider = Arc::downgrade(&self.control);
-        self.control.mesh.set_status_provider(status_provider);
-        mesh.query_server().set_fleet_responder(self.control.fleet_responder());
+        let status_provider = Arc::downgrade(&self.control.status);
+        self.running.mesh.set_status_provider(status_provider);
+        mesh.query_server().set_fleet_responder(self.control.fleet.fleet_responder());
         let state = self.exchange.state.clone();
         let (probed_state, probed_mesh) = (state.clone(), mesh_handle.clone());
         mesh.query_server()

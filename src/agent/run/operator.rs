@@ -9,9 +9,9 @@ use std::sync::Arc;
 use mgmt_engine::report::VertexState;
 use mgmt_etcd::server::EtcdServer;
 
-use super::control_handler::etcd_listener::EtcdListener;
-use super::control_handler::guards::GUARD_INTERVAL;
-use crate::run::control_handler::pruning::PROBE_INTERVAL;
+use super::control::etcd_listener::EtcdListener;
+use super::control::guards::GUARD_INTERVAL;
+use crate::run::control::pruning::PROBE_INTERVAL;
 use crate::service::http::HttpServer;
 
 use super::Agent;
@@ -28,9 +28,9 @@ impl Agent {
         }
         // Each watched directory causes wake-ups, so an idle `run` learns of pauses through its socket alone.
         if self.host.is_service || !self.settings.serve_control {
-            self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.pauses.file.0.clone()]);
+            self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.running.pauses.file.0.clone()]);
         }
-        self.control.pauses.review();
+        self.running.pauses.review();
         self.open_listeners().await;
     }
 
@@ -38,19 +38,28 @@ impl Agent {
         if self.settings.exit_when_converged {
             return;
         }
-        let (control, interval) = (Arc::clone(&self.control), self.settings.timer_divisor.shorten(GUARD_INTERVAL));
-        self.upkeep.spawn(async move { control.guards.follow(&control.engine, &control.host, interval).await });
+        let grader = Arc::clone(&self.control.grader);
+        let running = Arc::clone(&self.running);
+        let interval = self.settings.timer_divisor.shorten(GUARD_INTERVAL);
+        self.upkeep.spawn(async move { grader.guards.follow(&running.engine, &running.host, interval).await });
     }
 
     pub(super) fn probe_remnants_regularly(&mut self) {
         let (control, interval) = (Arc::clone(&self.control), self.settings.timer_divisor.shorten(PROBE_INTERVAL));
-        self.upkeep.spawn(async move { control.follow_remnants(interval).await });
+        self.upkeep.spawn(async move { control.pruning.follow_remnants(interval).await });
     }
 
     /// Call it after the first graph.
     pub(super) fn reboot_on_request(&mut self) {
         if self.host.is_service && !self.host.noop {
-            self.upkeep.spawn(reboots::RebootTask::new(Arc::clone(&self.control), &self.settings.host_directory).run());
+            self.upkeep.spawn(
+                reboots::RebootTask::new(
+                    Arc::clone(&self.running),
+                    Arc::clone(&self.deploys),
+                    Arc::clone(&self.applies),
+                )
+                .run(),
+            );
         }
     }
 
@@ -58,7 +67,7 @@ impl Agent {
     pub(super) async fn handle_operator_input(&mut self, input: OperatorInput) -> ControlFlow<()> {
         match input {
             OperatorInput::Pauses => {
-                tokio::task::block_in_place(|| self.control.pauses.review());
+                tokio::task::block_in_place(|| self.running.pauses.review());
             }
             OperatorInput::Settings => {
                 self.operator.settings.changes.settled().await;
@@ -70,7 +79,7 @@ impl Agent {
                 self.retry_refused().await;
             }
         }
-        if self.exchange.is_paused != self.control.pauses.state().paused.everything {
+        if self.exchange.is_paused != self.running.pauses.state().paused.everything {
             self.update_requests();
         }
         self.tend_service()
@@ -93,7 +102,7 @@ impl Agent {
                 Err(error) => problem = Some(format!("no metrics: cannot listen on {address}: {error}. {FREE_PORT}")),
             }
         }
-        self.control.set_warning("metrics", problem);
+        self.running.set_warning("metrics", problem);
     }
 
     /// Makes the listener of the etcd API match the settings. A port that is in use is not tried again by itself: a
@@ -117,11 +126,11 @@ impl Agent {
             },
             (None, None) => {}
         }
-        self.control.set_warning("etcd", problem);
+        self.running.set_warning("etcd", problem);
         // Blocking starts a thread, which an agent without the listener does not need.
         let describe = |address| tokio::task::block_in_place(|| EtcdListener::new(address, settings, &self.host));
         let listener = self.operator.etcd.as_ref().map(|(_, server)| describe(server.address));
-        *self.control.etcd_listener.lock() = listener;
+        *self.control.grader.etcd_listener.lock() = listener;
     }
 
     /// Asks once about each held removal, if there is an operator to ask. Returns whether one was accepted.
@@ -143,7 +152,7 @@ impl Agent {
             }
         }
         if is_confirmed {
-            self.control.pauses.recheck_held();
+            self.running.pauses.recheck_held();
         }
         is_confirmed
     }

@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::run::whole_input::InputGate;
 use crate::service::http::HttpServer;
 
-use crate::run::control_handler::AgentControlHandler;
+use crate::run::control::status::StatusReporter;
 use crate::run::file_watches::FileSetWatch;
+use crate::run::running_graph::RunningGraph;
 
 pub(in crate::run) enum OperatorInput {
     /// The file of pauses has changed, or a pause nears its end.
@@ -49,13 +50,13 @@ pub(in crate::run) struct OperatorInputs {
 
 impl OperatorInputs {
     /// Waits for the next input, and serves scrapes meanwhile. Cancel safe.
-    pub(in crate::run) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
+    pub(in crate::run) async fn next(&mut self, running: &RunningGraph, status: &Arc<StatusReporter>) -> OperatorInput {
         loop {
-            let announced = control.pauses.announced.notified();
-            let (review_at, control) = (control.pauses.state().review_at, Arc::clone(control));
+            let announced = running.pauses.announced.notified();
+            let (review_at, status) = (running.pauses.state().review_at, Arc::clone(status));
             let scrape = async {
                 let (_, server) = self.metrics.as_mut()?;
-                server.serve_next(|request| async move { control.answer_http(request).await }).await;
+                server.serve_next(|request| async move { status.answer_http(request).await }).await;
                 Some(())
             };
             let at = |moment: Option<Instant>| sleep_until(moment.unwrap_or_else(Instant::now));

@@ -164,7 +164,7 @@ impl HostRecords {
         let entry = HistoryEntry::of_event(event.clone(), self.index().get(&report.id));
         self.history.push(HistoryEntry { by: self.inform_attendant(event).or_else(|| self.operator.clone()), ..entry });
         self.repairs.observe(report);
-        self.change_log.observe(report, event);
+        self.change_log.observe(report);
         self.hooks.observe(event);
         self.has_repaired.notify_one();
     }

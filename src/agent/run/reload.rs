@@ -91,7 +91,7 @@ impl Agent {
     fn is_whole(&mut self, site: &GraphSite) -> bool {
         let edits = &mut self.site_watch.edits;
         let is_whole = tokio::task::block_in_place(|| edits.is_whole(&site.paths(), || site.is_outdated()));
-        self.control.set_warning("graph writer", edits.warning("the graph"));
+        self.running.set_warning("graph writer", edits.warning("the graph"));
         is_whole
     }
 
@@ -116,7 +116,7 @@ impl Agent {
         if !self.is_whole(&site) || result.as_mut().is_ok_and(|loaded| self.postpones_edit(&site, loaded)) {
             return false;
         }
-        *self.control.awaits_quiet_site.lock() = false;
+        self.running.load.awaits_quiet_site.store(false, std::sync::atomic::Ordering::Relaxed);
         let result = with_logged_problems(result);
         let is_empty = self.host.is_service && site.directory().is_some() && site.paths().is_empty();
         let renamed = site.ignored_files().into_iter().find(|file| {
@@ -223,21 +223,21 @@ impl Agent {
             .as_ref()
             .err()
             .map(|failure| format!("{failure}; continuing without a mesh. Fix the cause, then restart the agent"));
-        self.control.set_warning("mesh", problem);
+        self.running.set_warning("mesh", problem);
         result
     }
 
     fn set_graph_error(&self, error: Option<String>) {
-        let mut known = self.control.graph_error.lock();
+        let mut known = self.running.load.error.lock();
         if let Some(why) = error.as_ref().filter(|_| error != *known) {
-            self.control.records.note_refusal("graph", why);
+            self.running.records.note_refusal("graph", why);
         }
         *known = error;
     }
 
     /// Passes the requests of the graph to the exchange. Returns whether they have changed.
     pub(super) fn update_requests(&mut self) -> bool {
-        self.exchange.is_paused = self.control.pauses.state().paused.everything;
+        self.exchange.is_paused = self.running.pauses.state().paused.everything;
         self.has_graph && self.exchange.update_requests(&self.settings, &self.host)
     }
 
@@ -253,11 +253,11 @@ impl Agent {
         tokio::task::block_in_place(|| self.site_watch.follow(&self.site, &self.settings, &self.host, was_reopened));
         if was_reopened {
             // The status of a deploy names the files of the own graph.
-            let deploys = &self.control.deploys;
+            let deploys = &self.deploys;
             let runs_version = deploys.applies_versions && deploys.state().active().is_some();
             let service = self.settings.service.as_ref().filter(|_| !runs_version);
             let default_graph = service.map(|start| start.source.default_graph());
-            *self.control.unread_files.lock() = UnreadFiles::new(&self.site, default_graph);
+            *self.control.grader.unread.lock() = UnreadFiles::new(&self.site, default_graph);
         }
         if was_reopened && self.host.is_service {
             let ignored = self.site_watch.rejected_site.as_ref().unwrap_or(&self.site).ignored_files();
@@ -266,7 +266,7 @@ impl Agent {
                 "not read, because the name does not end in .yaml: {}. Rename or remove these files",
                 some_of(&names)
             );
-            self.control.set_warning("ignored files", (!names.is_empty()).then_some(warning));
+            self.running.set_warning("ignored files", (!names.is_empty()).then_some(warning));
         }
     }
 

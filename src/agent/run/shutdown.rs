@@ -44,15 +44,15 @@ impl Agent {
             server.stop().await;
         }
         self.stop_mesh().await;
-        let snapshot = merge_snapshots(before, self.control.snapshot(), converged);
-        let remnants = tokio::task::block_in_place(|| self.control.pruner.close(&snapshot));
-        let counters = Arc::clone(&self.control.counters);
-        let records = Arc::clone(&self.control.records);
-        let health = HealthFacts::new(self.control.conditions(), &snapshot.vertices);
+        let snapshot = merge_snapshots(before, self.running.snapshot(), converged);
+        let remnants = tokio::task::block_in_place(|| self.running.pruner.close(&snapshot));
+        let counters = Arc::clone(&self.running.counters);
+        let records = Arc::clone(&self.running.records);
+        let health = HealthFacts::new(self.control.grader.conditions(), &snapshot.vertices);
         let restarts = self.operator.restart.is_certain && !self.outdated;
-        let Self { engine, control, socket, settings, mut signals, operator, upkeep, .. } = self;
+        let Self { engine, running, control, socket, settings, mut signals, operator, upkeep, .. } = self;
         self.host.watches.stop_before_exit();
-        drop((socket, control, operator, upkeep));
+        drop((socket, control, running, operator, upkeep));
         tokio::task::block_in_place(|| engine.stop_before_exit());
         wait_for_children(&mut signals).await;
         records.close(!self.converged_at_end);

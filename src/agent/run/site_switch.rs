@@ -3,37 +3,72 @@
 mod handover;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::Graph;
+use mgmt_site::host_choice::HostLabels;
+use tokio::sync::oneshot;
 use tokio::task::block_in_place;
 
-use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 use crate::deploy::signed::manifest::BundleId;
+use crate::graph_choice::GraphChoice;
+use crate::handover::SiteOffer;
 use crate::kinds::is_command;
 use crate::prune::Occasion;
 use crate::run::Agent;
 use crate::run::loading::{GraphCause, load_quietly, with_logged_problems};
 
+/// A request to the agent's loop.
+#[derive(Debug)]
+pub(crate) enum SiteSwitch {
+    /// Run the deployed version with these files and this number, or else the host's own graph.
+    Load(Option<(BundleId, u64)>),
+    /// Find out whether this site may replace the host's own graph.
+    Admit(Box<SiteOffer>),
+    /// Replace the host's own graph with the copy at this path.
+    Install(Box<SiteOffer>, PathBuf),
+    /// Run the graph that the settings select, after a rollback has restored them and the site.
+    LoadPrevious,
+    /// Run nothing until the next load, and cancel what runs.
+    Clear,
+    /// Read the graph again with these labels.
+    Labels(HostLabels),
+    /// Read the program and the settings of the service again.
+    CheckProgram,
+    /// Read the ledger again.
+    Prune,
+    /// Read everything again, as at HUP.
+    Reload,
+}
+
+/// The reply says whether the service is about to start again.
+pub(super) type SiteSwitchRequest = (SiteSwitch, oneshot::Sender<Result<bool, Failure>>);
+
 impl Agent {
     /// Returns whether another graph may run now.
     pub(in crate::run) async fn serve_switch(&mut self, (switch, reply): SiteSwitchRequest) -> bool {
-        let changes_graph = switch != SiteSwitch::CheckProgram;
+        let changes_graph = !matches!(switch, SiteSwitch::CheckProgram | SiteSwitch::Admit(_));
         drop(reply.send(self.switch_site(switch).await));
         changes_graph
     }
 
-    async fn switch_site(&mut self, switch: SiteSwitch) -> Result<bool, String> {
+    async fn switch_site(&mut self, switch: SiteSwitch) -> Result<bool, Failure> {
         match switch {
-            SiteSwitch::Load(version) => {
-                // The old graph must not apply the files of the new one.
-                self.control.pauses.set_switching(true);
-                let result = self.load_version(version);
-                self.control.pauses.set_switching(false);
-                self.update_requests();
+            SiteSwitch::Load(version) => self.load_version(version).map(|()| false),
+            SiteSwitch::Admit(offer) => Ok(self.admit_site(&offer).await?.is_none()),
+            SiteSwitch::Install(offer, copy) => self.install_site(&offer, &copy).await.map(|()| false),
+            SiteSwitch::LoadPrevious => {
+                if let Some(choice) = block_in_place(|| GraphChoice::reread_setting(&mut self.settings)) {
+                    *self.running.load.own_graph.lock() = choice;
+                }
+                self.site_watch.sources.forget_sources();
+                let result = self.load_version(None);
+                self.site_watch.edits.accept(&self.site.paths());
                 result.map(|()| false)
             }
             SiteSwitch::Clear => {
-                self.control.pauses.set_switching(true);
+                self.running.pauses.set_switching(true);
                 // The rollback replaces the site's files, which is no edit.
                 self.site_watch.forget_edits();
                 self.has_graph = false;
@@ -42,7 +77,7 @@ impl Agent {
             }
             SiteSwitch::Labels(labels) => {
                 self.settings.options.site.facts.labels = labels;
-                self.control.options.lock().clone_from(&self.settings.options);
+                self.running.load.options.lock().clone_from(&self.settings.options);
                 self.settings.prune.occasion = Occasion::Labels;
                 self.reload();
                 self.settings.prune.occasion = Occasion::Other;
@@ -58,21 +93,25 @@ impl Agent {
             }
             SiteSwitch::CheckProgram => {
                 self.reload_service().await;
-                let problem = self.control.warnings.lock().get("program").cloned();
+                let problem = self.running.warnings.lock().get("program").cloned();
                 let restart = &self.operator.restart;
-                problem.map_or(Ok(restart.installed_version.is_some() || restart.has_other_settings), Err)
+                problem.map_or(Ok(restart.installed_version.is_some() || restart.has_other_settings), |why| {
+                    Err(Failure::new(Exit::Failed, why))
+                })
             }
         }
     }
 
-    fn load_version(&mut self, version: Option<(BundleId, u64)>) -> Result<(), String> {
-        let deploys = &self.control.deploys;
+    fn load_version(&mut self, version: Option<(BundleId, u64)>) -> Result<(), Failure> {
+        // The old graph must not apply the files of the new one.
+        self.running.pauses.set_switching(true);
+        let deploys = &self.deploys;
         *deploys.damage.lock() = None;
         let installed = version.map(|(bundle, number)| deploys.install(bundle, number)).transpose();
         let failure = installed.as_ref().err().map(|failure| failure.to_string());
         let choice = installed.unwrap_or_else(|_| Some(GraphChoice::unavailable(deploys.directory.path("missing"))));
-        choice.unwrap_or_else(|| deploys.own_graph.lock().clone()).apply_to(&mut self.settings);
-        self.control.options.lock().clone_from(&self.settings.options);
+        choice.unwrap_or_else(|| self.running.load.own_graph.lock().clone()).apply_to(&mut self.settings);
+        self.running.load.options.lock().clone_from(&self.settings.options);
         self.save_service_record();
         let mut site =
             if self.site.is_at(self.settings.source.file()) { self.site.reopen() } else { self.settings.source.open() };
@@ -94,17 +133,19 @@ impl Agent {
                 (self.has_graph, self.site) = (false, site.reopen());
                 self.engine.replace(Graph::new("empty"), &BTreeSet::new());
                 self.reject(site, why.clone());
-                Err(why)
+                Err(Failure::new(Exit::Graph, why))
             }
         };
         self.follow_site(true);
         self.recheck_sources();
+        self.running.pauses.set_switching(false);
+        self.update_requests();
         result
     }
 
     /// An equal resource may have a source that is another file now.
     fn recheck_sources(&self) {
-        let (index, graph) = (self.control.records.index(), self.engine.graph());
+        let (index, graph) = (self.running.records.index(), self.engine.graph());
         self.engine.recheck(|id, _| {
             !is_command(&graph, id) && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
         });

@@ -182,6 +182,11 @@ impl HostIndex {
         numbers.get(id).map(|number| &self.resources[*number])
     }
 
+    /// The resource with this exclusive name.
+    pub(crate) fn owner_of(&self, object: &str) -> Option<&Id> {
+        self.resources.iter().find(|it| it.object.as_deref() == Some(object)).map(|it| &it.id.0)
+    }
+
     /// The traits of a resource. One that has left the graph gets the cautious ones.
     pub fn traits(&self, id: &Id) -> &'static KindTraits {
         self.get(id).map(|resource| resource.traits).unwrap_or_default()

@@ -34,6 +34,7 @@ event_kinds! {
     Deferred = "deferred",
     Failed = "failed",
     Retrying = "retrying",
+    Crashed = "crashed",
     Held = "held",
     Recovered = "recovered",
     Contested = "contested",

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::Arc;
 
-use mgmt_agent::handover::sent::{SentApply, SentRun};
+use mgmt_agent::run::{SentApply, SentRun};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;

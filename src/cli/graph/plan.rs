@@ -6,7 +6,7 @@ mod record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use mgmt_agent::change::effects::{PlannedEffects, unloaded_warnings};
+use mgmt_agent::change::risks::{PlanRisks, unloaded_warnings};
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::kinds::KINDS;
@@ -14,7 +14,7 @@ use mgmt_agent::plan::files::Disclosure;
 use mgmt_agent::plan::{
     EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, agent_fingerprint, plan_graph, takes_agents_answer,
 };
-use mgmt_agent::prune::{self, AccessReview, LedgerFile, PruneOptions, RemnantList, Runner};
+use mgmt_agent::prune::{self, LedgerFile, PruneOptions, RemnantList, Runner};
 use mgmt_agent::service::index::{HostIndex, StoredId};
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
 use mgmt_agent::service::pending_refreshes::RefreshOwner;
@@ -70,8 +70,7 @@ pub(in crate::cli) struct GraphPlan {
     pub(in crate::cli) plan: Plan,
     pub(in crate::cli) part: Option<PartSummary>,
     pub(in crate::cli) remnants: RemnantList,
-    pub(in crate::cli) access: AccessReview,
-    pub(in crate::cli) effects: PlannedEffects,
+    pub(in crate::cli) risks: PlanRisks,
     /// For a copy: the resources under an `undo` or `edit` pause that it declares differently.
     pub(in crate::cli) corrected: BTreeSet<StoredId>,
     age: ExportsAge,
@@ -162,16 +161,20 @@ pub(in crate::cli) fn make(
         plan
     });
     let changing = plan.changing(&graph);
-    let access = access_changes.review(&changing, &plan.failed_units(&graph), &whole, &assembled.relations, &host);
-    let mut effects = PlannedEffects::of(&changing, &whole, &assembled.relations);
-    effects.irreversible.retain(|id| !plan.is_restorable(&graph, &id.0));
+    let risks = PlanRisks::of(
+        (&plan, &graph),
+        (&whole, &assembled.relations),
+        &access_changes,
+        &plan.failed_units(&graph),
+        &host,
+    );
     // Only the apply of a copy is verified.
     if given.applied_as.is_some() && !changing.is_empty() {
         plan.warnings.extend(unloaded_warnings(&changing, &make_index(&assembled.exchange), &host));
     }
-    plan.warnings.extend(access.warnings.iter().cloned());
+    plan.warnings.extend(risks.access.warnings.iter().cloned());
     let part = assembled.part.map(|part| part.summary);
-    Ok(Some(GraphPlan { graph, plan, part, remnants, access, effects, corrected, age }))
+    Ok(Some(GraphPlan { graph, plan, part, remnants, risks, corrected, age }))
 }
 
 /// The resources whose result the agent knows. An agent that is stopped knows none.

@@ -64,6 +64,10 @@ pub(in crate::cli) fn run(args: &RollbackArgs, progress: ProgressLine, style: Re
     }
     let version = target(&known, args.number)?;
     let site = version.kept_at.as_ref().expect("a target is kept");
+    if version.is_altered() {
+        let message = format!("{} no longer holds the files of version {}", site.display(), version.number);
+        return Err(Failure::new(Exit::Failed, message).with_hint("Apply that version from its source instead"));
+    }
     let handover = Handover {
         origin: SiteOrigin::find(&site.join(&version.graph), Some(site))?,
         restores: Some(version),

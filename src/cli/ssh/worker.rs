@@ -2,11 +2,11 @@
 
 use clap::Parser as _;
 use mgmt_agent::action::{HostAction, perform_blocking};
-use mgmt_agent::handover::sent::SentApply;
 use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::run::SentApply;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_fleet::ssh::protocol::{ApplySummary, PlanRisks};
+use mgmt_fleet::ssh::protocol::ApplySummary;
 use mgmt_fleet::ssh::worker::commands::{Applier, GraphCommand, HostCommands, LocalPlan};
 use mgmt_fleet::ssh::worker::{WorkerTask, serve};
 use mgmt_site::assemble::AssembledGraph;
@@ -49,9 +49,8 @@ impl HostCommands for OwnCommands {
         let planned = plan::make(&args, command.prune, applier, check)?;
         let planned = planned.ok_or_else(|| Failure::new(Exit::Graph, "the graph has errors"))?;
         let record = planned.to_json();
-        let GraphPlan { graph, plan, part, remnants, access, effects, .. } = planned;
-        let failed_units = plan.failed_units(&graph).iter().map(ToString::to_string).collect();
-        Ok(LocalPlan { graph, plan, part, remnants, record, risks: PlanRisks { effects, access, failed_units } })
+        let GraphPlan { graph, plan, part, remnants, risks, .. } = planned;
+        Ok(LocalPlan { graph, plan, part, remnants, record, risks })
     }
 
     fn apply(&self, command: GraphCommand<'_>, operator: String, change: SentApply) -> Result<ApplySummary, Failure> {

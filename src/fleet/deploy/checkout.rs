@@ -1,10 +1,10 @@
 //! Finds out whether deploying the operator's checkout would undo something: a commit, a rollback or uncommitted edits.
 
 use mgmt_agent::deploy::files::folder::SiteFolder;
-use mgmt_agent::deploy::files::git::Ancestry;
 use mgmt_agent::deploy::messages::SiteSnapshot;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_agent::git_checkout::Ancestry;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use serde::Serialize;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use mgmt_agent::change::consent::LockoutRule;
 use mgmt_agent::restored_access::{ONLY_REVOKES_NOTE, rollback_warning};
 use serde::{Deserialize as _, Serialize};
 
@@ -16,7 +17,7 @@ use mgmt_base::json::json_size;
 use mgmt_base::plural::some_of;
 use mgmt_site::host_choice::HostSelector;
 
-use crate::console::{Console, lockout_refusal};
+use crate::console::{Console, check_lockouts};
 use crate::plan_text::{Extent, host_rows, shared_name};
 
 use super::asking::ask_hosts;
@@ -178,12 +179,12 @@ impl FleetPlan {
 
     /// Asks the operator to accept a certain lockout, or refuses it if nobody can be asked. Returns whether there is one.
     pub(super) fn confirm_lockout(&self, yes: bool, console: &dyn Console) -> Result<bool, Failure> {
-        let mut lockouts = self.hosts.iter().filter_map(|(host, plan)| Some((host, plan.lockout.as_ref()?)));
-        let Some((host, lockout)) = lockouts.next() else { return Ok(false) };
-        if yes || !console.can_ask() {
-            return Err(lockout_refusal(&format!("on {host}, {lockout}")));
-        }
-        console.confirm_lockout(host).map(|()| true)
+        let lockouts = self.hosts.iter().filter_map(|(host, plan)| Some((host.as_str(), plan.lockout.as_deref()?)));
+        check_lockouts(
+            &Vec::from_iter(lockouts.take(1)),
+            LockoutRule::of(false, !yes && console.can_ask(), true),
+            console,
+        )
     }
 
     /// The resources whose removals need consent.

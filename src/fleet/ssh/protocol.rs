@@ -7,15 +7,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_agent::action::HostAction;
-use mgmt_agent::change::effects::PlannedEffects;
+use mgmt_agent::change::risks::PlanRisks;
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::messages::HostPlan;
+use mgmt_agent::handover::answers::OperatorAnswer;
 use mgmt_agent::handover::open_apply::ApplyProgress;
-use mgmt_agent::handover::sent::{OperatorAnswer, SentRun, SentTerms};
 use mgmt_agent::handover::version::{ApplyOutcome, SiteVersion};
 use mgmt_agent::obeyed_site::ObeyedSite;
-use mgmt_agent::prune::{AccessReview, Operator, PruneOptions, RemnantList};
+use mgmt_agent::prune::{Operator, PruneOptions, RemnantList};
+use mgmt_agent::run::{SentRun, SentTerms};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
 use mgmt_base::failure::{Exit, Failure};
@@ -42,7 +43,11 @@ pub(crate) enum WorkerRequest {
     Survey { name: Option<String> },
     /// Keeps other operators out until the worker ends, or has started an apply. It first ends an interrupted apply, and
     /// answers with its [`ApplyOutcome`], if there is one.
-    Lock { wait: Duration },
+    Lock { wait: Duration, operator: String },
+    /// Lets other operators in while a prompt waits.
+    Unlock,
+    /// Locks again, unless the host no longer has the version against which it was planned.
+    Relock { planned: Option<Box<SiteVersion>> },
     /// Prepares a copy of a site from these files and those of the last apply. Answers with the hashes that it lacks.
     Stage { list: BundleList, contents: BTreeMap<ContentHash, JsonBytes> },
     /// Answers with the [`SitePlan`] of that copy, with these options of `mgmt plan`. An enrolled host plans it as its
@@ -165,15 +170,6 @@ pub(super) struct SitePlan {
     pub(super) risks: PlanRisks,
     /// The version that an apply would replace.
     pub(super) replaces: Option<SiteVersion>,
-}
-
-/// What a plan means for its verification and its rollback.
-#[derive(Default, Serialize, Deserialize)]
-pub struct PlanRisks {
-    pub effects: PlannedEffects,
-    pub access: AccessReview,
-    /// The units that have already failed.
-    pub failed_units: BTreeSet<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! `mgmt plan --ssh` and `mgmt apply --ssh`: all hosts plan, the operator agrees, one host goes first, the rest follow.
 
-mod consent;
 mod follow;
 mod operator;
 mod planned_host;
+mod prompt;
 mod rollout;
 mod stops;
 
@@ -135,15 +135,15 @@ pub fn apply(
     console: &dyn Console,
 ) -> Result<RunOutcome, Failure> {
     let mut run = SshRun::plan(site, hosts, options, Purpose::Apply)?;
-    let canary = rollout::next_alone(&run.hosts, &BTreeSet::new()).map(|number| &run.hosts[number]);
-    let consent = consent::Consent::new(verification, canary.map(|it| it.name().to_owned()), !yes && console.can_ask());
+    let canary = rollout::next_alone(&run.hosts, &BTreeSet::new()).map(|number| run.hosts[number].name().to_owned());
+    let consent = verification.consent(!yes && console.can_ask(), canary.is_some());
     let mut rows = run.plan_rows(Extent::Usual);
-    rows.extend(consent.notes(&run.hosts).into_iter().map(PlanRow::Text));
-    if console.wants_records() && !yes && console.can_ask() {
+    rows.extend(prompt::rollback_notes(&run.hosts).into_iter().filter(|_| consent.rolls_back).map(PlanRow::Text));
+    if console.wants_records() && consent.can_ask {
         rows.iter().flat_map(PlanRow::lines).for_each(|line| console.note(&line));
     }
     console.plan(&rows)?;
-    consent.obtain(&run.hosts, console)?;
+    canary.map_or(Ok(()), |canary| prompt::ask(consent, &canary, &mut run.hosts, console))?;
     let options = &[options, limits].concat();
     let rollout = rollout::Rollout { access: &run.access, options, source: site.source(), consent, console };
     rollout.apply_all(&mut run.hosts, &mut run.setbacks)?;

@@ -14,6 +14,7 @@ use std::io::{self, BufRead as _, Read as _, Write};
 use std::path::Path;
 use std::sync::mpsc;
 
+use mgmt_agent::run::SentApply;
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
@@ -38,6 +39,8 @@ struct Worker {
     /// From the survey.
     name: Option<String>,
     lock: Option<HostLock>,
+    /// Who has asked for the lock.
+    operator: String,
     site: Option<StagedSite>,
     echoes: Echoes,
 }
@@ -116,9 +119,18 @@ impl Worker {
                 self.name = Some(survey::choose_name(name)?);
                 to_json(survey::survey(&self.host_dir()?)?)
             }
-            WorkerRequest::Lock { wait } => {
-                self.lock = Some(HostLock::for_operator(wait)?);
+            WorkerRequest::Lock { wait, operator } => {
+                self.lock = Some(HostLock::for_operator(wait, &operator)?);
+                self.operator = operator;
                 to_json(recovery::recover(&self.host_dir()?)?)
+            }
+            WorkerRequest::Unlock => {
+                self.lock = None;
+                Value::Null
+            }
+            WorkerRequest::Relock { planned } => {
+                self.lock = Some(HostLock::for_operator(std::time::Duration::ZERO, &self.operator)?);
+                SentApply::load(&self.host_dir()?)?.history().check_installed(planned.as_deref()).map(to_json)?
             }
             WorkerRequest::Stage { list, contents } => match StagedSite::new(&self.host_dir()?, list, &contents)? {
                 Ok(site) => {

@@ -225,7 +225,7 @@ fn crashes_that_systemd_hides_restart_the_soak_and_the_third_rolls_back() {
     let deploy = |script| deploy_app(&host, script, "7s");
     deploy("mkdir /srv/crashed || exec sleep infinity; sleep 2; exit 1").expect_code(0);
     assert_eq!(host.sh("systemctl show --value -p NRestarts app"), "1\n");
-    deploy("sleep 2; exit 0").expect_code(0);
+    deploy("exec sleep infinity").expect_code(0);
     // Only one crash falls within the first soak.
     deploy("sleep 4; exit 1").shows(5, &["rolled back to version 2", "svc[app]"]);
     // The first soak would end while the service is down.
@@ -256,7 +256,7 @@ fn a_deploy_does_not_wait_out_a_long_restart_delay() {
     host.write(drop_in, "[Service]\nRestartSec=1h\n");
     host.write("/srv/app.sh", "true");
     one_host_site::deploy(&host, "  svc: [{name: app, state: running}]\n")
-        .shows(5, &["app.service exited right after its start", "needs a timer"]);
+        .shows(5, &["svc[app]: app.service", "exited", "worker: true"]);
     deploy_app(&host, "exec sleep infinity", "1s").expect_code(0);
     let crash = ["app.service has crashed, and systemd waits 3600 s", "rolled back to version 2"];
     deploy_app(&host, "sleep 3; exit 1", "10s").shows(5, &crash);

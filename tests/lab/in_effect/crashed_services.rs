@@ -131,12 +131,43 @@ fn a_single_run_judges_a_service_between_runs_by_how_the_last_one_ended() {
     };
     run("apply", worker).shows(0, &["svc[app]"]);
     end_run(0);
-    run("plan --detailed-exitcode", worker).shows(0, &[]);
-    run("apply", worker).shows(0, &["ms: 3 ok"]);
+    run("apply", worker).shows(0, &["app.service exits instead of staying up", "1 reported only"]);
 
     host.sh("rm /srv/done; systemctl restart app");
     end_run(1);
     run("apply", worker).shows(1, &["app.service has crashed, and systemd waits 3600 s"]);
     run("apply", "sleep 3; exit 1").shows(1, &["svc[app]", "Result=exit-code"]);
     run("apply", WORKING).shows(0, &["restarted"]);
+}
+
+#[test]
+fn neither_the_start_limit_nor_a_fatal_reload_defeats_a_correct_change() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    // As sshd under ssh.socket, it does not survive its reload.
+    let unit = "[Unit]\nStartLimitBurst=2\nStartLimitIntervalSec=1h\n[Service]\nExecStart=sh /srv/app.sh\n\
+                ExecReload=kill -HUP $MAINPID\n";
+    let parameters = "state: running";
+    let preparation = format!("echo '{WORKING}' >/srv/app.sh; echo '{unit}' >/etc/systemd/system/app.service");
+    let app = CrashedApp { host: with_agent(&preparation, &resources(WORKING, "one", parameters)), parameters };
+    for days in 1..=3 {
+        app.apply(&format!("exec sleep {days}d"), "one").shows(0, &["would be reloaded", "restarted", "is verified"]);
+        app.host.sh(&format!("pgrep -f '^sleep {days}d'"));
+    }
+    app.apply("sleep 2; exit 1", "one").shows(1, &["Rolled back to version 4"]);
+    app.host.sh("pgrep -f '^sleep 3d'");
+}
+
+#[test]
+fn an_unrelated_change_is_kept_if_a_crashing_service_was_just_restarted_by_hand() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let app = CrashedApp::boot("100ms", "state: running");
+    app.host.sh("echo 2 >/srv/broken; systemctl restart app");
+    let other = "svc: [{name: app, state: running}, {name: systemd-journald, refresh: restart}]";
+    let files = format!(
+        "file: [{{path: /srv/app.sh, content: '{BREAKABLE}', notify: ['svc[app]']}},
+        {{path: /etc/motd, content: two, notify: ['svc[systemd-journald]']}}]"
+    );
+    app.host.write("/srv/site/graph.yaml", &format!("resources: {{{files}, {other}}}"));
+    let applied = app.host.run_any(&["sh", "-c", "mgmt apply --agent /srv/site --yes --rollback 2>&1"]);
+    applied.shows(1, &["Version 2 is active", "svc[app] (was already failing)"]);
 }

@@ -31,6 +31,41 @@
     sed -i 's/^server.serve_forever/import os, threading; threading.Timer(2, os._exit, [0]).start()\n&/' shop.py
   ends: rolled-back
   says: "svc[shop]"
+- name: a late crash of a service without state or Restart=
+  edit: |-
+    sed -i 's/^server.serve_forever/import os, threading; threading.Timer(2, os._exit, [1]).start()\n&/' shop.py
+    sed -i /^Restart=/d shop.service; sed -i '0,/state: running/{/state: running/d}; /^deploy:/,+2d' graph.yaml
+  ends: rolled-back
+  says: "shop.service"
+- name: a late clean exit under Restart=always
+  edit: |-
+    sed -i 's/^server.serve_forever/import os, threading; threading.Timer(2, os._exit, [0]).start()\n&/' shop.py
+    sed -i s/on-failure/always/ shop.service; sed -i '/^deploy:/,+2d' graph.yaml
+  ends: rolled-back
+  says: "worker: true"
+- name: a late crash after a command restarted the service
+  edit: |-
+    sed -i 's/^server.serve_forever/import os, threading; threading.Timer(2, os._exit, [1]).start()\n&/' shop.py
+    sed -i '0,/svc.shop./s//exec[bounce]/; /^deploy:/,+2d' graph.yaml
+    printf '  exec:\n  - {name: bounce, cmd: systemctl restart shop, refreshonly: true, after: ["svc[shop]"]}\n' >>graph.yaml
+    echo 'deploy: {undo: [systemctl restart shop]}' >>graph.yaml
+  ends: rolled-back
+  says: "shop.service"
+- name: a wrapper whose part crashes
+  edit: |-
+    printf '[Unit]\nWants=db@1.service\n[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=true\n' >db.service
+    printf '[Unit]\nPartOf=db.service\n[Service]\nExecStart=sh -c "sleep 2; exit 1"\n' >db@.service
+    sed -i 's|^  file:|&\n  - {path: /etc/systemd/system/db.service, source: db.service}|' graph.yaml
+    sed -i 's|^  file:|&\n  - {path: /etc/systemd/system/db@.service, source: db@.service, notify: ["svc[db]"]}|' graph.yaml
+    sed -i 's/^  svc:/&\n  - {name: db, state: running}/' graph.yaml
+  ends: rolled-back
+  says: "db@1.service"
+- name: a declared worker
+  edit: |-
+    printf '[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=sleep 0.5\nRestart=always\nRestartSec=1\n' >queue.service
+    sed -i 's|^  file:|&\n  - {path: /etc/systemd/system/queue.service, source: queue.service}|' graph.yaml
+    sed -i 's/^  svc:/&\n  - {name: queue, state: running, worker: true}/' graph.yaml
+  ends: harmless
 - name: every request fails
   edit: |-
     sed -i 's/send_response(200)/send_response(500)/' shop.py

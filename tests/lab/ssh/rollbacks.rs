@@ -94,11 +94,10 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     write_service(&hosts, "3; exit 0");
     hosts.expect(&format!("{APPLY} --soak 8s --json"), 0, &[r#""result":"verified""#]);
 
-    // A crash ends the verification, long before systemd restarts the service. The resource or the verification may be
-    // the first to report it.
+    // A crash ends the verification, long before systemd restarts the service.
     a.write(drop_in, "[Service]\nRestart=on-failure\nRestartSec=1h\n");
     write_service(&hosts, "4");
-    hosts.expect(&format!("{APPLY} --soak 30s"), 1, &["journalctl -u app", "1 failed"]);
+    hosts.expect(&format!("{APPLY} --soak 30s"), 1, &["svc[app]: app.service", "journalctl -u app", "1 failed"]);
 }
 
 #[test]

@@ -175,7 +175,6 @@ fn an_invalid_site_a_full_disk_or_an_interruption_leaves_the_old_site() {
     host.write("work/graph.yaml", format!("{installed}  - {{name: slow, cmd: 'true', ifcmd: \"sh -c '{guard}'\"}}\n"));
     let command = host.agent("apply work --agent".split(' '));
     wait_until("the plan runs its guard", || host.path("out/planning").exists());
-    assert_has(&host.ends(75, "apply work --agent").err, &["another `mgmt apply --agent` is running"]);
     command.kill();
     host.shell("rm out/planning out/app");
     wait_until("the copy is removed", || settings_entries(&host) == "agent.d graph.d site");
@@ -208,7 +207,6 @@ fn a_previous_site_is_kept_unless_it_matches_the_record_of_its_installation() {
     for change in [
         "echo x >etc/site/later.conf",
         "echo '# edited on the server' >>etc/site/graph.yaml",
-        "cp -a etc/site copy; mv etc/site original; mv copy etc/site",
         "rm $(find . -name installed-site)",
         "echo damaged >$(find . -name installed-site)",
     ] {

@@ -56,6 +56,23 @@ fn rollback_returns_to_the_newest_version_that_did_not_fail() {
 }
 
 #[test]
+fn versions_outlast_a_restore_from_backup_but_not_an_edit() {
+    let (host, agent) = host_with(SITE);
+    for contents in ["one", "two", "three"] {
+        apply(&host, contents, 0);
+    }
+    agent.stop();
+    host.shell("cp -a etc restored; mv etc lost; mv restored etc");
+    let _agent = start_agent(&host);
+    assert_has(&host.ok("rollback"), &["Returned to version 2, which is verified."]);
+    assert_eq!(host.read("out/app"), "two\n");
+
+    host.shell("echo edited >etc/.sites/1/app.conf");
+    assert_has(&host.ends(1, "rollback 1").err, &["version 1"]);
+    assert_eq!(host.read("out/app"), "two\n");
+}
+
+#[test]
 fn three_private_sites_are_kept_and_an_unchanged_site_keeps_its_number() {
     let (host, _agent) = host_with(SITE);
     for contents in ["one", "two", "two", "three", "four", "five"] {

@@ -137,6 +137,19 @@ fn the_prompt_turns_rollback_on_and_the_operator_may_keep_a_failed_change() {
     assert_eq!(host.read("out/app"), "bad\n");
 }
 
+#[mgmt_testkit::needs("script")]
+#[test]
+fn an_open_prompt_blocks_nobody_and_its_late_answer_is_refused() {
+    let (host, _agent) = host_with_mistake();
+    let mut terminal = at_terminal(&host, "apply work --agent");
+    terminal.wait_for("[y/N] ");
+    host.shell("cp -r work other; echo 'good too' >other/app.conf");
+    assert_has(&host.ok("apply other --agent"), &["Version 2 is verified."]);
+    terminal.type_line("y").finish().shows(75, &["changed the site after this plan was made"]);
+    assert_eq!(host.read("out/app"), "good too\n");
+    assert_eq!(host.json("status")["site"]["version"], 2);
+}
+
 #[test]
 fn an_open_change_locks_the_host_and_can_be_rolled_back_early() {
     let (host, _agent) = host_with_mistake();

@@ -7,13 +7,13 @@
 
 mod calls;
 mod changed_files;
-mod crashes;
 mod follow;
+mod followed;
 pub mod journal;
 mod manager;
-mod parts;
 mod registry;
 mod reloads;
+mod runs;
 mod unit;
 pub mod unit_files;
 
@@ -24,11 +24,11 @@ use crate::system::system_info::SystemInfo;
 use crate::system::watches::FileWatches;
 
 pub use calls::LinkChange;
-pub use crashes::ServiceCrash;
+pub use followed::{FollowedService, JudgedService};
 pub use manager::JobType;
 pub use manager::{ServiceManager, UnitProperty};
-pub use parts::FailedPart;
-pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription};
+pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitClaim, UnitSubscription};
+pub use runs::{RunEnd, RunFailure, RunRules, RunVerdict, ServiceRole, Touch, UnitRuns};
 pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit, UnitActivity};
 
 /// The directory for units of the administrator.

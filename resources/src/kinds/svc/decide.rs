@@ -104,6 +104,10 @@ pub(super) struct UnitDrift {
     pub(super) links: LinkChanges,
     /// Its init script says that the daemon is dead. That is the only difference then.
     pub(super) has_dead_daemon: bool,
+    /// The unit or part that mgmt's reload has ended. That is the only difference then.
+    pub(super) ended_by_reload: Option<String>,
+    /// The parts of an active wrapper that have failed. If there are any, they are the only difference.
+    pub(super) failed_parts: Vec<String>,
     /// The present enablement state, such as `static`, for messages.
     pub(super) file_state: String,
     pub(super) failed: bool,
@@ -153,13 +157,15 @@ impl fmt::Display for UnitDrift {
         if self.has_dead_daemon {
             differences.push("is active, but its init script says that it is not running".to_owned());
         }
+        differences.extend(self.ended_by_reload.iter().map(|unit| format!("the reload ended {unit}")));
+        differences.extend(self.failed_parts.iter().map(|part| format!("its part {part} has failed")));
         f.write_str(&differences.join("; "))
     }
 }
 
 impl resource::Drift for UnitDrift {
     fn target(&self) -> RepairTarget {
-        if self.reload { RepairTarget::Moving } else { RepairTarget::Fixed }
+        if self.reload || self.ended_by_reload.is_some() { RepairTarget::Moving } else { RepairTarget::Fixed }
     }
 
     fn package_overlap(&self) -> PackageOverlap {
@@ -239,8 +245,8 @@ fn decide_run_state(
         (_, ActiveState::Activating) if !unit.awaits_restart() => return Ok(Some("the unit to finish starting")),
         (_, ActiveState::Deactivating) => return Ok(Some("the unit to finish stopping")),
         _ if unit.job.is_some() => return Ok(Some("the unit's job to finish")),
-        (RunState::Running, ActiveState::Active | ActiveState::Reloading) => {}
-        (RunState::Running, ActiveState::Activating) => return Ok(Some("systemd to restart it")),
+        // Its runs decide about a service that systemd is about to restart.
+        (RunState::Running, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating) => {}
         (RunState::Running, ActiveState::Inactive | ActiveState::Failed) => {
             check_loaded(unit, "start")?;
             if !unit.can_start {

@@ -11,7 +11,6 @@ use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::kinds::svc::crashes::RecentCrashes;
 use crate::kinds::svc::decide::{DesiredUnitState, StartupState};
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles, stamps_of};
 
@@ -30,13 +29,10 @@ struct Inner {
     seen_files: Option<UnitFileStamps>,
     /// Whether the resource is changing the unit. It reads the unit and its files afterwards.
     is_changing: bool,
-    /// Whether a service has ended soon after its start, so that a later start by systemd proves nothing.
-    unstable: bool,
-    crashes: RecentCrashes,
     /// The unit's enablement state when enabling it changed nothing.
     not_enabled: Option<String>,
-    /// The run whose start or stop was given up, and the unit's activity at that time.
-    given_up: Option<(String, ActiveState)>,
+    /// For the unit and each part: the run whose start or stop was given up, and the activity at that time.
+    given_up: BTreeMap<String, (String, ActiveState)>,
     /// The run that began before systemd reloaded the unit's files.
     outdated: Option<String>,
     /// The unit's last [`SystemdUnit::state_stamp`], and when a read first showed it.
@@ -198,20 +194,6 @@ impl UnitHistory {
         self.has_unseen_files(files)
     }
 
-    /// Records whether the service has ended soon after its last start.
-    pub(super) fn set_unstable(&self, unstable: bool) {
-        self.lock().unstable = unstable;
-    }
-
-    pub(super) fn is_unstable(&self) -> bool {
-        self.lock().unstable
-    }
-
-    /// Reads or changes the list of failed runs.
-    pub(super) fn with_crashes<T>(&self, access: impl FnOnce(&mut RecentCrashes) -> T) -> T {
-        access(&mut self.lock().crashes)
-    }
-
     /// Triggers another check of the unit.
     pub(super) fn raise(&self) {
         let signal = self.lock().armed.as_ref().map(|armed| armed.signal.clone());
@@ -256,13 +238,18 @@ impl UnitHistory {
         self.lock().not_enabled.as_ref() == Some(&unit.file_state)
     }
 
-    /// Records that a start or stop took too long and is not waited for any more.
+    /// Records that a start or stop took too long and is not waited for any more, or that a part does not start.
     pub(super) fn record_given_up(&self, unit: &SystemdUnit) {
-        self.lock().given_up = Some((unit.invocation_id.clone(), unit.active));
+        self.lock().given_up.insert(unit.id.clone(), (unit.invocation_id.clone(), unit.active));
     }
 
     pub(super) fn is_given_up(&self, unit: &SystemdUnit) -> bool {
-        self.lock().given_up.as_ref().is_some_and(|(run, active)| *run == unit.invocation_id && *active == unit.active)
+        self.lock().given_up.get(&unit.id) == Some(&(unit.invocation_id.clone(), unit.active))
+    }
+
+    /// A refresh may bring the remedy.
+    pub(super) fn forget_given_up(&self) {
+        self.lock().given_up.clear();
     }
 
     /// Records that systemd has reloaded the unit's files after the present run began.

@@ -7,16 +7,16 @@ use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, FaultEffect, Urgency};
 use mgmt_host::safety::change::{EarlierState, Keep, PathChange};
 use mgmt_host::safety::restarts::DrainGuard;
-use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
+use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, SystemdUnit, Touch, UnitRuns};
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
 
-use super::decide::{RefreshAction, RunState, UnitDecision, UnitDrift};
+use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::lost_process::LostProcess;
 use super::nginx::NginxWorkers;
 use super::not_running::StoppedRefresh;
 use super::refresh_command::RefreshCommand;
-use super::restart_loops::{EARLY_EXIT_REMEDY, RESTARTED_RUN_MIN, RunEnd};
+use super::runs::{follows_change, prepare_start};
 use super::sockets::PortSockets;
 use super::{Svc, describe_triggers};
 use crate::kinds::svc::init_script::{InitScript, has_dead_daemon};
@@ -32,8 +32,8 @@ const JOURNAL_BYTES_MAX: usize = 4 * 1024;
 const RELOADS_MAX: usize = 3;
 /// The value of `ExecMainCode` for a process that a signal has ended (`CLD_KILLED`).
 const ENDED_BY_SIGNAL: &str = "2";
-/// How long a service must run after its start, if somebody waits for the result.
-const SECOND_LOOK_DELAY: Duration = Duration::from_secs(1);
+/// How long the daemon of an init script may take to write its PID file.
+const PID_FILE_DELAY: Duration = Duration::from_secs(1);
 /// The age of drift that was reverted within a moment. It includes the second by which an event may be late.
 const INSTANT_REPAIR_MAX: Duration = Duration::from_millis(1500);
 /// For this long, a service that systemd calls active may still be about to read its files, and so meet longer drift.
@@ -48,7 +48,16 @@ impl Svc {
     /// Repairs the differences that the check has found.
     pub(super) async fn repair(&self, mut drift: UnitDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         if drift.has_dead_daemon {
-            return self.revive_daemon(context).await;
+            // A start would do nothing, because the unit is active.
+            self.run_check(context).await?;
+            self.restart(context).await?;
+            return Ok(Applied::Changed { summary: "restarted".into(), refreshed: true });
+        } else if let Some(unit) = &drift.ended_by_reload {
+            self.manager().reset_failed(unit).await?;
+            super::runs::record_touch(self.manager(), unit, Touch::Start);
+            return self.run_whole_job(JobType::Restart, unit, context).await.map(|()| Applied::changed("restarted"));
+        } else if !drift.failed_parts.is_empty() {
+            return self.start_parts(&drift.failed_parts, context).await;
         }
         let mut summaries: Vec<String> = Vec::new();
         let is_notified = drift.is_notified;
@@ -78,7 +87,7 @@ impl Svc {
         }
         // Disabling a unit removes its other names, which may include the one in the graph. So it is stopped before.
         let mut stopped = None;
-        if drift.stop && self.run_job(JobType::Stop, "stop", context).await? {
+        if drift.stop && self.run_job(JobType::Stop, &self.unit, context).await? {
             let triggers = self.active_triggers(&self.read_unit().await?).await?;
             stopped = Some(if triggers.is_empty() {
                 "stopped".to_owned()
@@ -112,29 +121,21 @@ impl Svc {
         Ok(Applied::Changed { summary: summaries.join(", ").into(), refreshed })
     }
 
-    /// A start would do nothing, because the unit is active.
-    async fn revive_daemon(&self, context: &ApplyContext) -> Result<Applied, Fault> {
-        self.run_check(context).await?;
-        if !self.run_job(JobType::Restart, "restart", context).await? {
-            return Err(job_replaced_fault("restart"));
-        }
-        self.confirm_daemon("restart").await?;
-        Ok(Applied::Changed { summary: "restarted".into(), refreshed: true })
-    }
-
     /// Fails if an init script exited without an error, but left no daemon.
     async fn confirm_daemon(&self, action: &str) -> Result<(), Fault> {
+        if self.checked_unit().await?.source_path.is_none() {
+            return Ok(());
+        }
         let unit = self.manager().read_unit(&self.unit).await?;
         if !has_dead_daemon(&unit).await {
             return Ok(());
         }
-        // The daemon may not have written its PID file yet.
-        tokio::time::sleep(SECOND_LOOK_DELAY).await;
+        tokio::time::sleep(PID_FILE_DELAY).await;
         if !has_dead_daemon(&unit).await {
             return Ok(());
         }
         let text = format!("the init script of {} says that it is not running after its {action}", self.unit);
-        Err(self.explain(text, &unit.into()).await)
+        Err(self.with_journal(text, &self.unit, &unit.invocation_id).await)
     }
 
     /// Restarts an active socket that does not listen on its ports, and returns the summary.
@@ -189,7 +190,7 @@ impl Svc {
     }
 
     /// The unit as the last read has found it.
-    async fn checked_unit(&self) -> Result<SystemdUnit, Fault> {
+    pub(super) async fn checked_unit(&self) -> Result<SystemdUnit, Fault> {
         match self.history.subscriber().and_then(|subscriber| self.manager().seen_unit(subscriber)) {
             Some(unit) => Ok(unit),
             None => self.manager().read_unit(&self.unit).await,
@@ -238,7 +239,7 @@ impl Svc {
         started
     }
 
-    async fn run_check(&self, context: &ApplyContext) -> Result<(), Fault> {
+    pub(super) async fn run_check(&self, context: &ApplyContext) -> Result<(), Fault> {
         match &self.check {
             Some(check) => check.run(None, &context.stop).await,
             None => Ok(()),
@@ -247,13 +248,17 @@ impl Svc {
 
     async fn start_held(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
         let started_before = self.history.record_start();
-        let mut started = self.run_job(JobType::Start, "start", context).await;
+        prepare_start(self.manager(), &self.checked_unit().await?.id, context).await?;
+        let mut started = self.run_job(JobType::Start, &self.unit, context).await;
         if let Err(fault) = &started {
             // systemd refuses a unit that has been started too often in a short time: the unit fails, and there was no
             // new run. This limit is meant for units that fail again and again. A unit that others have stopped, or
             // that failed before mgmt started, gets another attempt.
             let unit = self.manager().read_activity(&self.unit).await?;
-            if unit.active != ActiveState::Failed || unit.invocation_id != drift.invocation_id {
+            if follows_change(context)
+                || unit.active != ActiveState::Failed
+                || unit.invocation_id != drift.invocation_id
+            {
                 return started;
             }
             if drift.failed && started_before {
@@ -262,7 +267,7 @@ impl Svc {
                 )));
             }
             self.manager().reset_failed(&self.unit).await?;
-            started = self.run_job(JobType::Start, "start", context).await;
+            started = self.run_job(JobType::Start, &self.unit, context).await;
         }
         if !started? {
             return Ok(false);
@@ -273,14 +278,13 @@ impl Svc {
             if self.manager().type_property(&self.unit, "ExecMainCode").await?.as_deref() == Some(ENDED_BY_SIGNAL) {
                 return Ok(false);
             }
+            self.manager().with_runs(&self.checked_unit().await?.id, UnitRuns::record_report);
             return Err(self.not_running_fault().await?);
         }
-        // It has crashed since mgmt's last start, so the usual second proves nothing.
-        let time = if drift.failed && started_before { RESTARTED_RUN_MIN } else { SECOND_LOOK_DELAY };
-        self.confirm_running_for(time, "start", context).await?;
-        if drift.failed {
-            self.confirm_recovery("start", context).await?;
+        if follows_change(context) && !self.checked_unit().await?.parts.is_empty() {
+            self.touch_runs(&self.read_unit().await?, Touch::Refresh).await?;
         }
+        self.confirm_daemon("start").await?;
         Ok(true)
     }
 
@@ -296,73 +300,6 @@ impl Svc {
         } else {
             format!("systemd did not start {}: {} is not met", self.unit, unmet.join(", "))
         }))
-    }
-
-    /// Whether somebody waits for the result. Otherwise, later events show a failure soon enough.
-    pub(super) fn is_result_awaited(&self) -> bool {
-        self.host.single_run || self.host.safety.is_verifying()
-    }
-
-    /// Reads a service again some time after `action`, if a command or a deploy waits for the result.
-    pub(super) async fn confirm_running(&self, action: &str, context: &ApplyContext) -> Result<(), Fault> {
-        self.confirm_running_for(SECOND_LOOK_DELAY, action, context).await
-    }
-
-    async fn confirm_running_for(&self, time: Duration, action: &str, context: &ApplyContext) -> Result<(), Fault> {
-        let is_judged = self.is_result_awaited() || self.host.safety.is_deploying();
-        if !is_judged || !self.unit.ends_with(".service") {
-            return Ok(());
-        }
-        let before = self.manager().read_activity(&self.unit).await?;
-        if before.sub_state == "exited" {
-            return self.confirm_daemon(action).await;
-        }
-        let restarts = self.restart_count().await?;
-        let until_deadline = context.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) / 2);
-        tokio::select! {
-            biased;
-            () = context.stop.wait_for(Urgency::Cancel) => return Ok(()),
-            () = tokio::time::sleep(until_deadline.map_or(time, |left| left.min(time))) => {}
-        }
-        let unit = self.manager().read_activity(&self.unit).await?;
-        let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading);
-        // With a job, another program is changing the unit.
-        if unit.job.is_some() || (is_running && self.restart_count().await? == restarts) {
-            self.history.set_unstable(false);
-            return Ok(());
-        }
-        self.history.set_unstable(true);
-        let time = if time == SECOND_LOOK_DELAY { "a second".to_owned() } else { format!("{} s", time.as_secs()) };
-        let fault = self.explain(format!("{} exited within {time} after its {action}", self.unit), &before).await;
-        Err(match self.last_run_end(&self.manager().read_unit(&self.unit).await?).await? {
-            Some(RunEnd::CleanExit) => Fault::new(format!("{fault}. {EARLY_EXIT_REMEDY}")),
-            Some(RunEnd::Crash) | None => fault,
-        })
-    }
-
-    /// Follows a service that was crashing before `action` for longer than usual. Only a single run has to, because an
-    /// agent sees later crashes.
-    async fn confirm_recovery(&self, action: &str, context: &ApplyContext) -> Result<(), Fault> {
-        let has_time = context.deadline.is_none_or(|deadline| deadline > Instant::now() + 2 * RESTARTED_RUN_MIN);
-        if !self.host.single_run || !self.unit.ends_with(".service") || !has_time {
-            return Ok(());
-        }
-        let run = self.manager().read_activity(&self.unit).await?;
-        let unit = tokio::select! {
-            biased;
-            () = context.stop.wait_for(Urgency::Cancel) => return Ok(()),
-            unit = self.follow_young_run() => unit?,
-        };
-        if unit.active != ActiveState::Failed && self.last_run_end(&unit).await? != Some(RunEnd::Crash) {
-            return Ok(());
-        }
-        let seconds = RESTARTED_RUN_MIN.as_secs();
-        Err(self.explain(format!("{} crashed again within {seconds} s after its {action}", self.unit), &run).await)
-    }
-
-    /// The `Result` property of the unit, such as `exit-code`.
-    pub(super) async fn unit_result(&self) -> Option<String> {
-        self.manager().type_property(&self.unit, "Result").await.ok().flatten()
     }
 
     /// Carries out a refresh.
@@ -381,8 +318,7 @@ impl Svc {
         }
         let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating);
         let is_requested = self.host.safety.restarts.is_requested(&self.exclusive_name());
-        let was_crashing =
-            unit.active == ActiveState::Failed || unit.awaits_restart() || self.may_be_in_restart_loop(&unit).await?;
+        self.history.forget_given_up();
         let applied = match &self.refreshcmd {
             _ if !is_running => self.refresh_stopped(&unit, &sockets, context).await?,
             _ if is_requested => {
@@ -397,9 +333,6 @@ impl Svc {
         }
         Ok(match applied {
             Applied::Changed { summary, .. } => {
-                if was_crashing {
-                    self.confirm_recovery("refresh", context).await?;
-                }
                 Applied::changed(self.with_port_warning(summary.into(), &sockets).await?)
             }
             unchanged => self.port_warning(&sockets).await.map(|_| unchanged)?,
@@ -433,14 +366,13 @@ impl Svc {
     }
 
     async fn restart(&self, context: &ApplyContext) -> Result<(), Fault> {
-        if !self.run_job(JobType::Restart, "restart", context).await? {
-            return Err(job_replaced_fault("restart"));
-        }
-        self.confirm_running("restart", context).await
+        self.restart_with_parts(&self.checked_unit().await?, context).await?;
+        self.confirm_daemon("restart").await
     }
 
     /// Runs a reload, and repeats a failed one while the service may still be starting. Returns false if the service
-    /// has ended instead, and needs a restart.
+    /// has ended instead, and needs a restart. That is allowed if the service is young, or the site did not ask for the
+    /// reload.
     async fn reload_patiently<F: Future<Output = Result<(), Fault>>>(
         &self,
         unit: &SystemdUnit,
@@ -451,13 +383,18 @@ impl Svc {
         let start = Instant::now();
         let patience = context.deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(start) / 2);
         let deadline = start + FIRST_RELOAD_MAX.saturating_sub(age).min(patience);
+        let may_restart = age < FIRST_RELOAD_MAX || (self.on_refresh.is_none() && self.refreshcmd.is_none());
+        let touch = if may_restart { Touch::TentativeReload } else { Touch::Refresh };
         let mut delay = RELOAD_DELAY_MIN;
         loop {
-            let Err(fault) = reload().await else { return Ok(true) };
+            self.touch_runs(unit, touch).await?;
+            let result = reload().await;
+            self.touch_runs(unit, touch).await?;
+            let Err(fault) = result else { return self.confirm_daemon("refresh").await.map(|()| true) };
             let left = deadline.saturating_duration_since(Instant::now());
             let unit = self.read_unit().await?;
             let has_ended = matches!(unit.active, ActiveState::Inactive | ActiveState::Failed);
-            if unit.awaits_restart() || (has_ended && !left.is_zero()) {
+            if unit.awaits_restart() || (has_ended && may_restart) {
                 return Ok(false);
             } else if left.is_zero() {
                 return Err(fault);
@@ -503,19 +440,13 @@ impl Svc {
                 return Ok(Applied::changed("restarted"));
             } else if !restarted.is_empty() {
                 self.environment.record(&self.files);
-                self.confirm_running("restart", context).await?;
                 return Ok(Applied::changed(format!("restarted, together with {}", restarted.join(", "))));
             }
         }
         // Between two automatic restarts, no process runs that could reload anything.
         if !unit.awaits_restart() && self.reload_suffices(unit).await? {
             let nginx = NginxWorkers::of(self.manager(), &self.unit).await?;
-            let reload = || async {
-                if !self.run_job(JobType::Reload, "reload", context).await? {
-                    return Err(job_replaced_fault("reload"));
-                }
-                self.confirm_running("reload", context).await
-            };
+            let reload = || self.run_whole_job(JobType::Reload, &self.unit, context);
             if self.reload_patiently(unit, context, reload).await? {
                 if let Some(nginx) = nginx {
                     nginx.confirm_reload(context).await?;
@@ -554,7 +485,6 @@ impl Svc {
         if !self.reload_patiently(unit, context, || command.run(&context.stop)).await? {
             return self.restart(context).await.map(|()| Applied::changed("restarted"));
         }
-        self.confirm_running("refreshcmd", context).await?;
         if let Some(nginx) = nginx {
             nginx.confirm_reload(context).await?;
         }
@@ -586,7 +516,8 @@ impl Svc {
                     .last_change(|path| self.files.contains(unit, path))
                     .is_none_or(|at| at < unit.started_at)
                 && self.environment.changed(self.manager(), unit).await?.is_none()
-                && !self.may_be_in_restart_loop(unit).await?),
+                && !self.is_unstable(unit)
+                && !self.read_parts(unit).await?.running.iter().any(|part| self.is_unstable(part))),
         }
     }
 
@@ -603,90 +534,91 @@ impl Svc {
         restarts.drain(self.exclusive_name(), context).await
     }
 
-    /// Runs a job. Returns false if another program has cancelled or replaced it.
-    async fn run_job(&self, job_type: JobType, action: &str, context: &ApplyContext) -> Result<bool, Fault> {
-        if context.stop.urgency() >= Urgency::Cancel {
-            return Err(Fault::new(format!("cancelled before its {action}")));
+    /// Runs a job that no other program may cancel or replace.
+    pub(super) async fn run_whole_job(&self, job: JobType, name: &str, context: &ApplyContext) -> Result<(), Fault> {
+        match self.run_job(job, name, context).await? {
+            true => Ok(()),
+            false => Err(Fault::new(format!("its {job} was cancelled or replaced by another job"))),
         }
-        let _drained = match job_type {
+    }
+
+    /// Runs a job of the unit or of a part. Returns false if another program has cancelled or replaced it.
+    pub(super) async fn run_job(&self, job: JobType, name: &str, context: &ApplyContext) -> Result<bool, Fault> {
+        if context.stop.urgency() >= Urgency::Cancel {
+            return Err(Fault::new(format!("cancelled before its {job}")));
+        }
+        let _drained = match job {
             JobType::Stop | JobType::Restart => self.drain(context).await?,
             JobType::Start | JobType::Reload => None,
         };
-        if job_type == JobType::Reload {
-            self.host.safety.restore_point.keep_reload(&self.unit)?;
+        if job == JobType::Reload {
+            self.host.safety.restore_point.keep_reload(name)?;
         } else {
             self.environment.record(&self.files);
-            self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
+            self.host.safety.change_state(EarlierState::Restarted(name.to_owned()))?;
         }
-        if self.desired.state == Some(RunState::Stopped) {
-            self.history.subscriber().inspect(|subscriber| self.manager().record_stop(*subscriber));
-        }
-        let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;
-        if matches!(result, JobResult::Done) && matches!(job_type, JobType::Start | JobType::Restart) {
-            self.history.subscriber().inspect(|subscriber| self.manager().record_start(*subscriber));
-        }
-        let result = match result {
+        let result = match self.manager().run_job(job, name, &context.stop).await? {
             JobResult::Done => return Ok(true),
-            JobResult::Other(result) if result == "canceled" => return Ok(false),
-            JobResult::Cancelled => {
-                let unit = self.manager().read_unit(&self.unit).await?;
-                self.history.record_given_up(&unit);
-                tracing::warn!("svc: cancelled the {action} of {}: it took too long, or mgmt is stopping", self.unit);
-                return Err(Fault::new(format!("its {action} was cancelled before it finished")));
-            }
-            JobResult::Other(result) => result,
-            JobResult::Unknown => "unknown".to_owned(),
+            result => result,
         };
-        let unit = self.manager().read_activity(&self.unit).await?;
-        let is_in_state = match job_type {
+        let unit = self.manager().read_unit(name).await?;
+        let is_in_state = match job {
             JobType::Stop => matches!(unit.active, ActiveState::Inactive | ActiveState::Failed),
             JobType::Start | JobType::Restart => unit.active == ActiveState::Active,
-            JobType::Reload => false,
+            JobType::Reload => true,
         };
-        if result == "unknown" && (is_in_state || job_type == JobType::Reload) {
-            return Ok(true);
+        if job != JobType::Reload {
+            self.manager().with_runs(&unit.id, UnitRuns::record_report);
         }
-        Err(self.job_fault(action, &result, &unit).await)
+        match result {
+            JobResult::Other(result) if result == "canceled" => Ok(false),
+            JobResult::Other(result) => Err(self.job_fault(job, &result, name, &unit).await),
+            JobResult::Cancelled => {
+                self.history.record_given_up(&unit);
+                tracing::warn!("svc: cancelled the {job} of {name}: it took too long, or mgmt is stopping");
+                Err(Fault::new(format!("its {job} was cancelled before it finished")))
+            }
+            JobResult::Done | JobResult::Unknown if is_in_state => Ok(true),
+            JobResult::Done | JobResult::Unknown => Err(self.job_fault(job, "unknown", name, &unit).await),
+        }
     }
 
     /// The fault for a failed job, with systemd's reason, the unit's result and the last lines of its journal.
-    async fn job_fault(&self, action: &str, result: &str, unit: &UnitActivity) -> Fault {
-        let mut text = match result {
-            "failed" => format!("systemd could not {action} it"),
-            _ => format!("systemd could not {action} it: the job ended with '{result}'"),
-        };
+    async fn job_fault(&self, job: JobType, result: &str, name: &str, unit: &SystemdUnit) -> Fault {
+        let mut text = format!("systemd could not {job} {}", if name == self.unit { "it" } else { name });
+        if result != "failed" {
+            text.push_str(&format!(": the job ended with '{result}'"));
+        }
         if result == "assert"
-            && let Ok(unmet) = self.manager().unmet_conditions(&self.unit).await
+            && let Ok(unmet) = self.manager().unmet_conditions(name).await
         {
             text.push_str(&format!(": {} is not met", unmet.join(", ")));
         }
         if result == "dependency" {
-            text.push_str(&format!(": a dependency failed (see `systemctl list-dependencies {}`)", self.unit));
+            text.push_str(&format!(": a dependency failed (see `systemctl list-dependencies {name}`)"));
         }
-        self.explain(text, unit).await
-    }
-
-    /// Adds the unit's result and the last lines of its journal to a fault.
-    async fn explain(&self, mut text: String, unit: &UnitActivity) -> Fault {
-        if let Some(unit_result) = self.unit_result().await
-            && unit_result != "success"
-            && !text.ends_with(&format!("'{unit_result}'"))
+        if let Ok(Some(unit_result)) = self.manager().type_property(name, "Result").await
+            && !["success", result].contains(&&*unit_result)
         {
             text.push_str(&format!(", Result={unit_result}"));
         }
-        if let Some(lines) = self.journal_tail(unit).await {
-            let scope = if self.session { " --user" } else { "" };
-            text.push_str(&format!("; journal: {lines} (full log: `journalctl{scope} -u {}`)", self.unit));
-        }
-        Fault::new(text)
+        self.with_journal(text, name, &unit.invocation_id).await
+    }
+
+    /// Adds the last lines of a run's journal to a fault.
+    pub(super) async fn with_journal(&self, text: String, name: &str, invocation_id: &str) -> Fault {
+        let command = format!("`journalctl{} -u {name}`", if self.session { " --user" } else { "" });
+        Fault::new(match self.journal_tail(invocation_id).await {
+            Some(lines) => format!("{text}; journal: {lines} (full log: {command})"),
+            None => format!("{text}; see {command}"),
+        })
     }
 
     /// The last lines of this run's journal, joined into one line; `None` if there are none.
-    async fn journal_tail(&self, unit: &UnitActivity) -> Option<String> {
-        if self.sensitive || unit.invocation_id.is_empty() {
+    async fn journal_tail(&self, invocation_id: &str) -> Option<String> {
+        if self.sensitive || invocation_id.is_empty() {
             return None;
         }
-        let invocation_id = &unit.invocation_id;
         let mut tool = Tool::new("journalctl").args(["--no-pager", "--quiet", "-o", "cat", "-n", JOURNAL_LINES]);
         if self.session {
             tool = tool.arg("--user");
@@ -704,8 +636,4 @@ impl Svc {
         let text: String = blank_secrets(&lines.join(" | ")).chars().filter(|c| !c.is_control()).collect();
         (!text.is_empty()).then_some(text)
     }
-}
-
-fn job_replaced_fault(action: &str) -> Fault {
-    Fault::new(format!("its {action} was cancelled or replaced by another job"))
 }

@@ -14,6 +14,7 @@ use mgmt_host::system::accounts::sshd_config::{self, SshdConfig};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, ServiceManager, SystemdUnit};
 
+use super::runs::prepare_start;
 use crate::kinds::common::socket_ports::listeners::TcpListeners;
 use crate::kinds::common::socket_ports::{Addresses, SYSTEMD_PID, list_ports};
 use crate::kinds::common::unit_state::keep_unit_state;
@@ -192,12 +193,12 @@ impl<'a> PortSockets<'a> {
             restarted_along.extend(self.manager().related_units(socket, dependency).await?);
         }
         for service in running.iter().filter(|service| !restarted_along.contains(service)) {
-            self.run_job(JobType::Stop, "stop", service, context).await?;
+            self.run_job(JobType::Stop, service, context).await?;
         }
-        let restarted = self.run_job(JobType::Restart, "restart", socket, context).await;
+        let restarted = self.run_job(JobType::Restart, socket, context).await;
         restarted.map_err(|fault| Fault::new(format!("{fault}. The socket may no longer accept connections")))?;
         for service in &running {
-            self.run_job(JobType::Start, "start", service, context).await?;
+            self.run_job(JobType::Start, service, context).await?;
         }
         Ok(())
     }
@@ -207,7 +208,10 @@ impl<'a> PortSockets<'a> {
         self.host.safety.change_state(EarlierState::Restarted(unit.to_owned()))
     }
 
-    async fn run_job(&self, job: JobType, action: &str, unit: &str, context: &ApplyContext) -> Result<(), Fault> {
+    async fn run_job(&self, job: JobType, unit: &str, context: &ApplyContext) -> Result<(), Fault> {
+        if job != JobType::Stop {
+            prepare_start(self.manager(), unit, context).await?;
+        }
         let result = match self.manager().run_job(job, unit, &context.stop).await? {
             JobResult::Done => return Ok(()),
             JobResult::Unknown if self.is_active(unit).await? == (job != JobType::Stop) => return Ok(()),
@@ -217,7 +221,7 @@ impl<'a> PortSockets<'a> {
         };
         let scope = if self.session { " --user" } else { "" };
         Err(Fault::new(format!(
-            "systemd could not {action} {unit}: the job ended with '{result}'. See `journalctl{scope} -u {unit}`"
+            "systemd could not {job} {unit}: the job ended with '{result}'. See `journalctl{scope} -u {unit}`"
         )))
     }
 }

@@ -21,7 +21,7 @@ fn unit() -> SystemdUnit {
         drop_in_paths: Vec::new(),
         source_path: None,
         triggered_by: Vec::new(),
-        parts: std::collections::BTreeSet::new(),
+        parts: std::collections::BTreeMap::new(),
         part_of: Vec::new(),
         started_at: std::time::UNIX_EPOCH,
         state_stamp: 0,
@@ -116,8 +116,8 @@ fn running_jobs_are_waited_for() {
             "waits for the unit's job to finish",
             "waits for the unit's job to finish",
         ),
-        // systemd restarts the unit later by itself. Stopping it does not have to wait for that.
-        (awaiting_restart(None), "waits for systemd to restart it", "is running, wanted stopped"),
+        // Its runs decide about a unit that systemd is about to restart. Stopping it does not wait for that.
+        (awaiting_restart(None), "fine", "is running, wanted stopped"),
         (awaiting_restart(Some(1)), "waits for the unit to finish starting", "is running, wanted stopped"),
     ] {
         assert_eq!(decision_text(&desired_state(RunState::Running), &unit), running, "{unit:?}");
@@ -246,6 +246,8 @@ fn svc(
     let value = |key| pairs.iter().find(|(field, _)| *field == key).map(|(_, value)| *value);
     let unit = name::unit_name(name).unwrap();
     Ok(Svc {
+        is_worker: false,
+        claim: None,
         environment: EnvironmentFiles::of(&UnitFiles::default()),
         links: KnownLinks::default(),
         desired: DesiredUnitState {

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use mgmt_base::wording::RecordedDrift;
-
 use crate::change::notes::{LoginVerdict, VerificationNotes};
 use crate::change::verification::{ReachOutcome, ResourceHealth, VerificationRemainder};
 
@@ -80,14 +78,10 @@ pub enum HostStep {
 /// The host's condition at one moment of a verification.
 #[derive(Debug, Clone, Default)]
 pub struct VerificationSample {
-    /// Why the agent rejects the graph or its own settings.
-    pub refusal: Option<String>,
+    /// Why verification fails without a retry, such as a rejected graph or a service that has crashed too often.
+    pub failure: Option<String>,
     /// `None` while a pause keeps the version from being applied.
     pub health: Option<ResourceHealth>,
-    /// The services that stopped unexpectedly since the last sample, each with its drift.
-    pub stopped: Vec<(String, RecordedDrift)>,
-    /// Whether `health` covers resources that the last sample excused. The soak then starts again.
-    pub covers_more: bool,
     /// The result of the SSH login test, if one is expected.
     pub login: LoginVerdict,
 }

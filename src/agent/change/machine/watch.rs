@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use mgmt_base::wording::RecordedDrift;
-
 use super::actions::{ChangeAction, ChangeEvent, HostStep, Transition, VerificationSample, keep};
 use super::open_change::{ChangeStage, OpenChange};
 use crate::change::notes::{LoginState, LoginVerdict, VerificationNotes, VerificationWait};
 use crate::change::verification::{Verification, VerificationRemainder, VerificationStep};
 
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay between samples while the agent is about to restart.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The delay between samples while verification is suspended.
@@ -28,18 +27,6 @@ pub(super) struct VerificationWatch {
     remainder: VerificationRemainder,
     /// What the verification is waiting for, and since when.
     awaited: Option<(VerificationWait, Duration)>,
-}
-
-/// Why a service that stopped unexpectedly fails the verification, and where to find the cause.
-fn describe_unstable(service: &str, drift: &RecordedDrift, change: &OpenChange) -> String {
-    let unit = service.strip_circumfix("svc[", ']');
-    let log = unit.map_or("journalctl".to_owned(), |unit| format!("journalctl -u {unit}"));
-    let state = if *drift == RecordedDrift::ServiceFailed { String::new() } else { format!(" ({drift})") };
-    if change.policy.failures_max > 1 {
-        format!("kept failing during verification{state}; to see why, run `{log}` on that host")
-    } else {
-        format!("stopped during verification{state}; to see why, run `{log}`")
-    }
 }
 
 /// Saves the notes first, if they are new.
@@ -97,11 +84,8 @@ impl VerificationWatch {
 
     fn judge(&mut self, sample: VerificationSample, change: &OpenChange, now: Duration) -> Vec<ChangeAction> {
         let passed = now.saturating_sub(std::mem::replace(&mut self.sampled_at, now));
-        if let Some(why) = sample.refusal {
+        if let Some(why) = sample.failure {
             return self.end_with(Transition::Fail(why));
-        }
-        if sample.covers_more {
-            self.verification.restart_soak();
         }
         let mut notes = change.notes.clone();
         let Some(health) = sample.health else {
@@ -120,18 +104,15 @@ impl VerificationWatch {
             self.counted += passed;
         }
         self.remainder.clone_from(&health.remainder);
-        for (service, drift) in &sample.stopped {
-            self.verification.record_failure(service, &describe_unstable(service, drift, change));
-        }
         let step = match self.verification.next(&health, self.counted) {
-            VerificationStep::Wait => HostStep::Sample(change.policy.sample_interval),
+            VerificationStep::Wait => HostStep::Sample(SAMPLE_INTERVAL),
             VerificationStep::Retry => HostStep::RetryFailed,
             VerificationStep::RunChecks => HostStep::RunChecks,
             VerificationStep::CallMembers => HostStep::CallMembers,
             VerificationStep::ProbeReach => HostStep::ProbeReach,
             VerificationStep::Pass if let Some(login) = login => {
                 notes.login = Some(if let LoginVerdict::Released(result) = login { result } else { LoginState::Due });
-                HostStep::Sample(change.policy.sample_interval)
+                HostStep::Sample(SAMPLE_INTERVAL)
             }
             VerificationStep::Pass => HostStep::CheckProgram,
             VerificationStep::RollBack(why) => return self.end_with(Transition::Fail(why)),

@@ -11,18 +11,15 @@ use mgmt_host::system::files::privacy::SiteAccess;
 use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
 
-use super::git::{COMMIT_DIGITS, GitCheckout, GitState, is_lfs_pointer};
 use super::private_keys::is_private_key;
 use crate::content_hash::ContentHash;
 use crate::deploy::signed::manifest::BundleId;
+use crate::git_checkout::{COMMIT_DIGITS, GitCheckout, GitState, VERSION_CONTROL_NAMES, is_lfs_pointer};
 
 use super::bundle::{
     BUNDLE_BYTES_MAX, BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_LIST_BYTES_MAX, BundleEntry, BundleList,
     stays_inside,
 };
-
-/// The directories of version control systems.
-pub(crate) const VERSION_CONTROL_NAMES: [&str; 4] = [".git", ".hg", ".svn", ".jj"];
 
 /// A version in memory.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //!
 //! It chooses the version and the moment, and leaves the verification and the rollback to a [`ChangeMachine`].
 //!
-//! `run/deploys/executor.rs` and the simulation both run it. They execute each list of actions in order. The first
+//! `run/deploys/runner.rs` and the simulation both run it. They execute each list of actions in order. The first
 //! action that yields an event ends the list, and a list without such an action yields [`DeployEvent::Done`].
 //!
 //! The host may crash between any two actions, and the machine then restarts from the saved state alone. So a restore

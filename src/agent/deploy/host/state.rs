@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use mgmt_base::release::parse_program_version;
 use mgmt_base::verdict::ResourceFacts;
 use mgmt_consensus::mutant::{self, Mutant};
-use mgmt_engine::reason::Reason;
 use mgmt_mesh::messages::printable;
 use mgmt_site::host_choice::HostLabels;
 use serde::{Deserialize, Serialize};
 
 use super::labels::PinnedLabels;
+use crate::change::baseline::{Baseline, OpenInputs};
 use crate::change::login_groups::LoginGroups;
 use crate::change::machine::{ChangeStage, OpenChange, restart_failure};
 use crate::change::verification::{VerificationPolicy, VerificationRemainder};
@@ -31,18 +31,8 @@ const ROLLBACK_TARGETS_MAX: usize = 8;
 /// The host's condition before a version's first change. Verification does not blame the version for earlier problems.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerificationBaseline {
-    /// The resources that were already failing, and that the version does not change.
-    pub ignored: BTreeSet<String>,
-    /// The resources that had not run yet, and that the version does not change.
-    #[serde(rename = "untried", default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub unverified: BTreeSet<String>,
-    /// The resources that lacked a host file under a completed version, and that the new version does not change.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub without_file: BTreeSet<String>,
-    /// Whether a secret or a file arrived after the previous version's verification, so that its effects were never
-    /// verified.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_arrival: bool,
+    #[serde(flatten)]
+    pub resources: Baseline,
     /// The witnesses (other hosts that test this host's ports) that answered, with the ports that each one reached.
     pub witnesses: BTreeMap<String, ReachResult>,
     /// The mesh's UDP port, if a witness reached it.
@@ -57,24 +47,6 @@ pub struct VerificationBaseline {
     /// Whether the permit said that a host of the same group already passed verification.
     #[serde(rename = "is_later", default, skip_serializing_if = "std::ops::Not::not")]
     pub has_short_soak: bool,
-    /// If the version only revokes people's access: the resources that do so. Verification ignores all others, and the
-    /// health checks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub revocations: Option<BTreeSet<String>>,
-}
-
-impl VerificationBaseline {
-    /// Whether verification ignores a resource. A resource that lacked a file is ignored only while the file is still
-    /// missing.
-    pub fn excuses(&self, resource: &ResourceFacts) -> bool {
-        self.ignores(&resource.name)
-            || (resource.reason == Some(Reason::HostFile) && self.without_file.contains(&resource.name))
-    }
-
-    /// Whether a failure of this resource has nothing to do with the version.
-    pub fn ignores(&self, resource: &str) -> bool {
-        self.ignored.contains(resource) || self.revocations.as_ref().is_some_and(|own| !own.contains(resource))
-    }
 }
 
 /// A version that the host is applying, verifying or rolling back. `mgmt deploy abort` creates one for a version that
@@ -90,6 +62,13 @@ pub struct VersionVerification {
     /// Whether the host has decided to roll back. After a crash, the host then continues the rollback.
     #[serde(rename = "returns")]
     pub is_rolling_back: bool,
+}
+
+impl VersionVerification {
+    pub fn policy(&self, host: &str) -> VerificationPolicy {
+        let soak = self.manifest.soak_of(host, self.baseline.has_short_soak);
+        VerificationPolicy::for_deploy(soak, self.manifest.policy.limit(), self.baseline.mesh_port)
+    }
 }
 
 /// The versions to which `mgmt deploy abort` can return a verified host.
@@ -223,34 +202,17 @@ impl HostDeployState {
         self.done.filter(|done| self.refuses(*done) || (runs < Some(*done) && self.verification.is_none()))
     }
 
-    /// The baseline for a verification that begins with these resources. The caller adds the witnesses.
-    pub fn baseline<'r>(&self, resources: impl Iterator<Item = &'r ResourceFacts> + Clone) -> VerificationBaseline {
-        let lacking: BTreeSet<_> = resources.clone().filter(|it| it.has_lack()).map(|it| it.name.clone()).collect();
-        let has_arrival = !self.lacking.is_subset(&lacking);
-        let mut baseline = VerificationBaseline { has_arrival, ..VerificationBaseline::default() };
-        for it in resources {
-            // An existing problem is ignored, unless a secret or file that came late, or is still missing, may be its
-            // cause: the running version was never verified with that input. A problem that the last verification
-            // ignored is older than the input, so it stays ignored.
-            let was_excused = self.last_baseline.as_ref().is_some_and(|last| last.excuses(it));
-            let may_wait_for_input = !lacking.is_empty() && !it.waits_for.is_empty() && !it.is_failing();
-            let may_depend_on_input = has_arrival || may_wait_for_input;
-            if it.is_wrong() && !it.has_lack() && (was_excused || !may_depend_on_input) {
-                baseline.ignored.insert(it.name.clone());
-            } else if !it.is_tried {
-                baseline.unverified.insert(it.name.clone());
-            }
-            if it.reason == Some(Reason::HostFile) && (was_excused || self.rollback_targets.is_none()) {
-                baseline.without_file.insert(it.name.clone());
-            }
-        }
-        baseline
+    /// The baseline for a verification that begins with these resources.
+    pub fn baseline<'r>(&self, resources: impl Iterator<Item = &'r ResourceFacts> + Clone) -> Baseline {
+        let baseline = self.last_baseline.as_ref().map(|last| &last.resources);
+        let is_incomplete = self.rollback_targets.is_some();
+        Baseline::of(resources, OpenInputs { lacking: Some(&self.lacking), baseline, is_incomplete })
     }
 
     /// Whether a rollback may treat the previous version's `exec` resources as already run. Doing so must not hide a
     /// failure caused by a late secret or file.
     pub fn trusts_earlier_commands(&self) -> bool {
-        self.verification.as_ref().is_none_or(|verification| !verification.baseline.has_arrival)
+        self.verification.as_ref().is_none_or(|verification| !verification.baseline.resources.has_arrival)
     }
 
     /// The stage of the version that is being applied, verified or rolled back.
@@ -267,12 +229,11 @@ impl HostDeployState {
 
     /// That version as a change of `host`.
     pub fn open_change(&self, host: &str) -> Option<OpenChange> {
-        let VersionVerification { manifest, baseline, starts, .. } = self.verification.as_ref()?;
-        let soak = manifest.soak_of(host, baseline.has_short_soak);
+        let verification = self.verification.as_ref()?;
         Some(OpenChange {
             stage: self.stage()?,
-            policy: VerificationPolicy::for_deploy(soak, manifest.policy.limit(), baseline.mesh_port),
-            starts: *starts,
+            policy: verification.policy(host),
+            starts: verification.starts,
             notes: self.last_applied.as_ref().map(|offer| offer.notes.clone()).unwrap_or_default(),
         })
     }
@@ -343,11 +304,7 @@ impl HostDeployState {
                 self.last_applied = Some(OfferReport { stage: HostStage::Applying, notes, ..offer });
             }
             StateChange::RemoveFromBaseline(changed) => {
-                if let Some(VersionVerification { baseline, .. }) = &mut self.verification {
-                    baseline.ignored.retain(|id| !changed.contains(id));
-                    baseline.unverified.retain(|id| !changed.contains(id));
-                    baseline.without_file.retain(|id| !changed.contains(id));
-                }
+                self.verification.iter_mut().for_each(|it| it.baseline.resources.remove(changed));
             }
             StateChange::StartSoak => self.set_stage(HostStage::Verifying, ""),
             StateChange::Note(notes) => self.last_applied.iter_mut().for_each(|offer| offer.notes.clone_from(notes)),
@@ -389,8 +346,10 @@ impl HostDeployState {
         self.set_stage(HostStage::Verified, "");
         self.last_applied.iter_mut().for_each(|offer| offer.unverified.clone_from(&remainder.unverified));
         self.lacking.clone_from(&remainder.lacking);
-        let baseline = VerificationBaseline { revocations: None, ..verification.baseline };
-        self.last_baseline = Some(baseline).filter(|it| !self.lacking.is_empty() || !it.without_file.is_empty());
+        let mut baseline = verification.baseline;
+        baseline.resources.revocations = None;
+        self.last_baseline =
+            Some(baseline).filter(|it| !self.lacking.is_empty() || !it.resources.without_file.is_empty());
     }
 
     /// Begins to roll back the version that is being verified, or else the running version if it has a rollback target.

@@ -11,37 +11,47 @@ use mgmt_mesh::queries::server::StatusProvider as _;
 use serde_json::Value;
 use tokio::task::block_in_place;
 
-use super::planning::{PlanReader, without_diffs};
+use super::planning::{PlanReader, VersionPlanner, without_diffs};
 use crate::action::{Carrier, HostAction, NEEDS_ADMIN};
 use crate::content_hash::ContentHash;
+use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::agent_state::command_results::{COMMANDS_MAX, still_counts};
-use crate::deploy::messages::{BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
+use crate::deploy::messages::{FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
 use crate::deploy::peers::fetch_bundle;
 use crate::deploy::signed::command::{OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
-use crate::run::control_handler::AgentControlHandler;
-use crate::service::pauses::HostPause;
+use crate::run::control::operations::HostOperations;
+use crate::run::control::status::StatusReporter;
+use crate::run::running_graph::RunningGraph;
 
-impl AgentControlHandler {
+pub(in crate::run) struct FleetQuestions {
+    pub(in crate::run) running: Arc<RunningGraph>,
+    pub(in crate::run) deploys: Arc<HostDeploys>,
+    pub(in crate::run) planner: Arc<VersionPlanner>,
+    pub(in crate::run) status: Arc<StatusReporter>,
+    pub(in crate::run) operations: Arc<HostOperations>,
+}
+
+impl FleetQuestions {
     pub(super) async fn answer_question(
         self: &Arc<Self>,
         node: &Arc<Node>,
         from: &RaftMember,
         question: FleetQuestion,
     ) -> FleetAnswer {
-        if !question.hosts().matches(&self.hostname, &self.options().site.facts.labels) {
+        if !question.hosts().matches(&self.running.hostname, &self.running.options().site.facts.labels) {
             return FleetAnswer::NotMeant;
         }
         let answer = match question {
             FleetQuestion::Status(_) => {
                 let is_admin = node.setup.query_server.is_admin(from);
-                FleetAnswer::Answer(to_json(block_in_place(|| self.brief_status(is_admin))))
+                FleetAnswer::Answer(to_json(block_in_place(|| self.status.brief_status(is_admin))))
             }
             FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => {
                 FleetAnswer::Refused(NEEDS_ADMIN.to_owned())
             }
-            FleetQuestion::Facts(_, None) => FleetAnswer::Answer(block_in_place(|| self.facts())),
-            FleetQuestion::Facts(_, Some(name)) => match block_in_place(|| self.facts())
+            FleetQuestion::Facts(_, None) => FleetAnswer::Answer(block_in_place(|| self.status.facts())),
+            FleetQuestion::Facts(_, Some(name)) => match block_in_place(|| self.status.facts())
                 .pointer(&format!("/{}", name.replace('.', "/")))
             {
                 Some(fact) => FleetAnswer::Answer(fact.clone()),
@@ -61,27 +71,6 @@ impl AgentControlHandler {
                 "the response exceeds {} KiB: run the command on the host",
                 HOST_ANSWER_BYTES_MAX >> 10
             )),
-        }
-    }
-
-    pub(in crate::run) fn brief_status(&self, is_for_admin: bool) -> BriefStatus {
-        let status = self.status();
-        let mut health = status.summary.map(|summary| summary.health).unwrap_or_default();
-        if !is_for_admin {
-            health.restrict();
-        }
-        let brief = |pause: &HostPause| BriefPause { target: pause.target.to_string(), by: pause.by.clone() };
-        let pauses = self.pauses.in_force().iter().map(brief).collect();
-        BriefStatus {
-            health,
-            version: status.version,
-            deployed: self.deploys.status().and_then(|deploy| deploy.runs),
-            converged: status.converged,
-            resources: status.vertices,
-            error: self.conditions().first().map(|condition| printable(&condition.to_string())),
-            problems: status.troubles,
-            more_problems: status.more_troubles,
-            pauses,
         }
     }
 
@@ -108,9 +97,9 @@ impl AgentControlHandler {
         let reader = if trust.is_from_deployer(&command) { PlanReader::Deployer } else { PlanReader::Other };
         let key = command.hash();
         let time_ms = command.time_ms;
-        let control = Arc::clone(self);
+        let questions = Arc::clone(self);
         let node = Arc::clone(node);
-        let work = async move { Box::pin(control.carry_out(&node, &command, by, reader)).await };
+        let work = async move { Box::pin(questions.carry_out(&node, &command, by, reader)).await };
         let answer = deploys.commands.answer(key, time_ms, from.peer, Box::pin(work)).await;
         let answer =
             answer.ok_or_else(|| format!("the host accepts at most {COMMANDS_MAX} signed commands in 10 minutes"))?;
@@ -130,8 +119,8 @@ impl AgentControlHandler {
             return FleetAnswer::Refused(why.to_owned());
         }
         let key = ContentHash::of(to_json((&action, time_ms)).to_string());
-        let control = Arc::clone(self);
-        let work = async move { control.act(&action, carrier, "").await.map_err(|failure| failure.to_string()) };
+        let operations = Arc::clone(&self.operations);
+        let work = async move { operations.act(&action, carrier, "").await.map_err(|failure| failure.to_string()) };
         let answer = self.deploys.queries.answer(key, unix_ms(), from.peer, work).await;
         if answer != Some(FleetAnswer::Pending) {
             self.deploys.queries.forget(key);
@@ -148,7 +137,7 @@ impl AgentControlHandler {
     ) -> Result<Value, String> {
         match &command.action {
             OperatorAction::Plan { files: None, .. } => {
-                self.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
+                self.planner.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
             OperatorAction::Plan { files: Some(bundle), guards, shared, restart, rollback_target } => {
                 let terms = super::planning::PlanTerms {
@@ -159,23 +148,24 @@ impl AgentControlHandler {
                 };
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.to_string())?;
                 let plan = self
+                    .planner
                     .plan_version(*bundle, command.fingerprints(), terms, reader)
                     .await
                     .map_err(|failure| failure.to_string());
                 self.deploys.tidy(node).await;
                 let mut plan = plan?;
-                plan.failing_check = super::executor::repeat_blocking_check(&self.deploys).await;
+                plan.failing_check = super::runner::repeat_blocking_check(&self.deploys).await;
                 Ok(to_json(plan))
             }
             OperatorAction::Label { changes, plan: true } => {
-                self.plan_labels(changes, reader).await.map(to_json).map_err(|failure| failure.to_string())
+                self.planner.plan_labels(changes, reader).await.map(to_json).map_err(|failure| failure.to_string())
             }
             other => {
                 let action = other.host_action().ok_or("this signed command is for the leader")?;
                 if action.is_decision() {
                     self.use_up(command)?;
                 }
-                self.act(&action, Carrier::Signed, &by).await.map_err(|failure| failure.to_string())
+                self.operations.act(&action, Carrier::Signed, &by).await.map_err(|failure| failure.to_string())
             }
         }
     }

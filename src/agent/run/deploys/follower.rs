@@ -13,7 +13,6 @@ use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use crate::content_hash::ContentHash;
-use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::agent_state::{HostDeploys, RetryRequest};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::labels::PinnedLabels;
@@ -29,10 +28,11 @@ use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
 use crate::obeyed_site::ObeyedSite;
 use crate::prune::AccessEffects;
-use crate::run::control_handler::AgentControlHandler;
+use crate::run::running_graph::RunningGraph;
+use crate::run::site_switch::SiteSwitch;
 use crate::service::history::entry::HistoryEntry;
 
-use super::planning::{PlanReader, PlanTerms, first_names};
+use super::planning::{PlanReader, PlanTerms, VersionPlanner, first_names};
 
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
@@ -45,7 +45,9 @@ const MISSED_SITE: &str = "this host obeys no site, but the host it replaces did
 
 /// The host's side of the store.
 pub(super) struct SiteFollower {
-    pub(super) control: Arc<AgentControlHandler>,
+    pub(super) running: Arc<RunningGraph>,
+    pub(super) deploys: Arc<HostDeploys>,
+    planner: Arc<VersionPlanner>,
     /// The node and the revision at which the last offer was read.
     read_at: Option<(std::sync::Weak<Node>, Revision)>,
     /// When something that has failed is to be tried again.
@@ -82,21 +84,31 @@ impl HostDeploys {
 }
 
 impl SiteFollower {
-    pub(super) fn new(control: Arc<AgentControlHandler>) -> Self {
+    pub(super) fn new(planner: &Arc<VersionPlanner>) -> Self {
+        let running = Arc::clone(&planner.running);
+        let deploys = Arc::clone(&planner.deploys);
         // The start of the agent has reported a file that cannot be read.
-        let pinned = control.deploys.directory.labels().ok().flatten().unwrap_or_default();
-        Self { control, read_at: None, retry_after: None, pinned, late_failure: None }
+        let pinned = deploys.directory.labels().ok().flatten().unwrap_or_default();
+        Self {
+            running,
+            deploys,
+            planner: Arc::clone(planner),
+            read_at: None,
+            retry_after: None,
+            pinned,
+            late_failure: None,
+        }
     }
 
     /// What keeps the host from being good with the version that it runs.
     pub(super) fn lack(&self) -> Option<String> {
-        let lacking = self.control.deploys.state().lacking;
+        let lacking = self.deploys.state().lacking;
         let unproven = || {
             self.late_failure
                 .clone()
                 .unwrap_or_else(|| "the missing secret or file is now available, and is being applied".to_owned())
         };
-        self.control.exchange_report.graph_exchange().lack(&lacking).or_else(|| (!lacking.is_empty()).then(unproven))
+        self.running.exchange_report.graph_exchange().lack(&lacking).or_else(|| (!lacking.is_empty()).then(unproven))
     }
 
     fn retry_within(&mut self, delay: Option<Duration>) {
@@ -105,8 +117,8 @@ impl SiteFollower {
 
     /// Waits until the offer may have changed, and reads it. A host that takes no versions only keeps its labels.
     pub(super) async fn await_offer(&mut self, mut delay: Option<Duration>) -> Result<DeployEvent, Failure> {
-        let control = Arc::clone(&self.control);
-        let deploys = &control.deploys;
+        let running = Arc::clone(&self.running);
+        let deploys = Arc::clone(&self.deploys);
         loop {
             self.retry_within(delay.take());
             self.wait_for_change().await;
@@ -131,12 +143,12 @@ impl SiteFollower {
                 delay = Some(WAIT_DELAY / 10);
                 continue;
             }
-            control.set_warning("deploy", None);
+            running.set_warning("deploy", None);
             if deploys.applies_versions {
                 self.withdraw_reports(&node, site.as_ref()).await;
             }
             if let Some((site, offer)) = site.zip(offer) {
-                control.set_warning("twin", offer.twin(&deploys.state(), unix_ms()));
+                running.set_warning("twin", offer.twin(&deploys.state(), unix_ms()));
                 let delay = self.repair_files(&node).await;
                 self.retry_within(delay);
                 return Ok(DeployEvent::Offer(Box::new((site, offer))));
@@ -145,7 +157,7 @@ impl SiteFollower {
     }
 
     async fn wait_for_change(&mut self) {
-        let (deploys, delay) = (&self.control.deploys, self.retry_after.take());
+        let (deploys, delay) = (&self.deploys, self.retry_after.take());
         let Some((node, revision)) = self.read_at.take().and_then(|(node, at)| Some((node.upgrade()?, at))) else {
             return;
         };
@@ -163,16 +175,16 @@ impl SiteFollower {
 
     /// Tries again to restore what going back could not. A path that the graph manages has its rightful contents.
     fn retry_unrestored(&mut self) {
-        let (control, leftovers) = (&self.control, self.control.deploys.directory.leftovers());
-        if !control.deploys.applies_versions {
+        let (running, leftovers) = (&self.running, self.deploys.directory.leftovers());
+        if !self.deploys.applies_versions {
             return;
         }
-        let (index, paused) = (control.records.index(), control.host.safety.paused_paths());
+        let (index, paused) = (running.records.index(), running.host.safety.paused_paths());
         let is_excluded = |path: &std::path::Path| {
             let manages = |resource: &crate::service::index::IndexedResource| {
                 resource.paths.iter().any(|own| own == path || (resource.members.is_some() && path.starts_with(own)))
             };
-            control.standstill().is_some()
+            self.planner.standstill().is_some()
                 || paused.iter().any(|top| path.starts_with(top))
                 || index.resources.iter().any(manages)
         };
@@ -180,9 +192,9 @@ impl SiteFollower {
             block_in_place(|| Ok::<_, std::io::Error>((leftovers.retry(&is_excluded)?, leftovers.unrestored()?)));
         for path in result.iter().flat_map(|(restored, _)| restored) {
             tracing::info!("deploy: {path:?} is restored now");
-            control.records.history.push(HistoryEntry::of_restored(path, "retry of an incomplete rollback"));
+            running.records.history.push(HistoryEntry::of_restored(path, "retry of an incomplete rollback"));
         }
-        control.set_warning(
+        running.set_warning(
             "unrestored",
             result.as_ref().err().map(|error| {
                 format!("retrying the restore failed: {error}. Fix the cause; the agent retries automatically")
@@ -208,7 +220,7 @@ impl SiteFollower {
 
     /// Saves the labels that the host is given. Returns whether the store knows the host.
     async fn follow_labels(&mut self, node: &Node, site: Option<&ObeyedSite>) -> Result<bool, Failure> {
-        let (deploys, host) = (&self.control.deploys, node.host.name.as_str());
+        let (deploys, host) = (&self.deploys, node.host.name.as_str());
         let known = block_in_place(|| deploys.directory.labels())?.unwrap_or_default();
         let (mut pinned, peer) = (known.clone(), node.host.peer.to_string());
         let commands = node.store.read(|keyspace| {
@@ -226,7 +238,7 @@ impl SiteFollower {
             pinned.obey(host, &trust, &commands);
         }
         pinned.misses_site &= deploys.obedience().is_none() && !deploys.directory.path("obey").exists();
-        self.control.set_warning("site", pinned.misses_site.then(|| MISSED_SITE.to_owned()));
+        self.running.set_warning("site", pinned.misses_site.then(|| MISSED_SITE.to_owned()));
         // A run that ends by itself takes no versions, and leaves no file without need.
         if pinned != known && (!node.setup.transient || pinned.labels != known.labels) {
             block_in_place(|| deploys.directory.labels_file().save(&pinned))?;
@@ -234,9 +246,9 @@ impl SiteFollower {
         if pinned.labels != known.labels {
             let text = format!("labels: {}, before: {}", label_list(&pinned.labels), label_list(&known.labels));
             tracing::info!("{}", Escaped(&text));
-            self.control.records.note("deploy", text);
+            self.running.records.note("deploy", text);
             let labels = deploys.own_labels.clone().into_iter().chain(pinned.labels.clone()).collect();
-            drop(deploys.switch(SiteSwitch::Labels(labels)).await);
+            drop(self.running.switch(SiteSwitch::Labels(labels)).await);
         }
         self.pinned = pinned;
         Ok(true)
@@ -244,12 +256,12 @@ impl SiteFollower {
 
     /// Fetches the version that is to run again if its files are damaged. Returns when to try once more.
     async fn repair_files(&self, node: &Node) -> Option<Duration> {
-        let deploys = &self.control.deploys;
+        let deploys = &self.deploys;
         let damaged = deploys.state().runs.filter(|_| deploys.damage.lock().is_some());
         if let Some(manifest) = damaged
             && fetch_bundle(node, &deploys.blobs, manifest.files).await.is_ok()
         {
-            drop(deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await);
+            drop(self.running.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await);
         }
         let warning = deploys
             .damage
@@ -257,13 +269,13 @@ impl SiteFollower {
             .as_ref()
             .map(|why| format!("this host manages nothing, and retries automatically: {why}"));
         let delay = warning.as_ref().map(|_| 3 * WAIT_DELAY);
-        self.control.set_warning("version", warning);
+        self.running.set_warning("version", warning);
         delay
     }
 
     /// Reports, with this about a version that the host has not tried.
     pub(super) async fn report_offer(&mut self, offer: Option<OfferReport>) {
-        let deploys = &self.control.deploys;
+        let deploys = &self.deploys;
         let before = std::mem::replace(&mut *deploys.offer.lock(), offer.clone());
         if let Some(report) = offer.as_ref().filter(|report| report.stage == HostStage::Waiting && offer != before) {
             tracing::warn!("deploy: version {} is waiting: {}", report.number, Escaped(&report.why));
@@ -277,15 +289,13 @@ impl SiteFollower {
     /// Also returns what the version does to access.
     pub(super) async fn plan(&self, manifest: &Signed<DeployManifest>) -> (OfferReport, AccessEffects) {
         let plan = async {
-            let node = &self.control.deploys.mesh.node().ok_or("the host is not connected to the mesh")?;
-            if let Some(why) = self.control.standstill() {
+            let node = &self.deploys.mesh.node().ok_or("the host is not connected to the mesh")?;
+            if let Some(why) = self.planner.standstill() {
                 return Err(why);
             }
-            fetch_bundle(node, &self.control.deploys.blobs, manifest.files)
-                .await
-                .map_err(|failure| failure.to_string())?;
+            fetch_bundle(node, &self.deploys.blobs, manifest.files).await.map_err(|failure| failure.to_string())?;
             let plan = self
-                .control
+                .planner
                 .plan_version(
                     manifest.files,
                     manifest.fingerprints(),
@@ -322,10 +332,10 @@ impl SiteFollower {
     }
 
     fn own_report(&self, node: &Node, site: ContentHash) -> HostReport {
-        let deploys = &self.control.deploys;
-        let exchange = self.control.exchange_report.graph_exchange();
+        let deploys = &self.deploys;
+        let exchange = self.running.exchange_report.graph_exchange();
         let standing = HostAttributes {
-            labels: self.control.options().site.facts.labels,
+            labels: self.running.options().site.facts.labels,
             pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },
             announces: first_names(exchange.health_entries.iter().map(|(_, map)| map.to_string())),
             lack: self.lack(),

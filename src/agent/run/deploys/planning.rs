@@ -6,6 +6,7 @@ mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
@@ -22,29 +23,33 @@ use mgmt_site::assemble::{self, AssembleOptions, AssembledGraph, GraphExchange, 
 use mgmt_store::ExportView;
 use tokio::task::block_in_place;
 
-use crate::change::effects::unloaded_warnings;
-use crate::change::failing_services::notified_services;
+use crate::change::baseline::notified_services;
+use crate::change::risks::{PlanRisks, unloaded_warnings};
 use crate::change::unloaded_files::unloaded_sshd_config;
 use crate::content_hash::ContentHash;
-use crate::deploy::agent_state::graph_choice::GraphChoice;
+use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::host::labels::change_labels;
 use crate::deploy::messages::{HostPlan, PlanAdditions, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::{LabelChanges, SHARED_BYTES_MAX, SharedChanges};
 use crate::deploy::signed::manifest::{BundleId, ServiceRestart};
+use crate::graph_choice::GraphChoice;
+use crate::handover::applies::LocalApplies;
 use crate::kinds::{KINDS, is_command};
 use crate::plan::entries::{PlanEntry, PlanMark};
 use crate::plan::{
     EarlierRuns, Plan, PlanAnswer, PlanInput, PlannedResult, agent_fingerprint, plan_graph, takes_agents_answer,
 };
-use crate::prune::{self, AccessReview, Occasion, Operator, PruneOptions, RemnantList};
-use crate::run::control_handler::AgentControlHandler;
+use crate::prune::{self, Occasion, Operator, PruneOptions, RemnantList};
+use crate::run::control::pruning::prune_options;
+use crate::run::running_graph::RunningGraph;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
 use crate::service::pending_refreshes::RefreshOwner;
-use crate::service::selector::ResourceSelector;
+use crate::service::program::RUNNING_PROGRAM;
 
 pub(super) use disclosure::{PlanReader, without_diffs};
 use forecast::PlannedGraph;
+pub(super) use restarts::restarted_service;
 
 /// The items of each list in a plan. With them an answer stays within its limit.
 const LINES_MAX: usize = 60;
@@ -163,23 +168,27 @@ impl HostPlan {
     }
 }
 
-impl AgentControlHandler {
+pub(in crate::run) struct VersionPlanner {
+    pub(in crate::run) running: Arc<RunningGraph>,
+    pub(in crate::run) deploys: Arc<HostDeploys>,
+    pub(in crate::run) applies: Arc<LocalApplies>,
+}
+
+impl VersionPlanner {
     /// Why this host changes nothing at all now.
     pub(super) fn standstill(&self) -> Option<String> {
-        let pauses = self.pauses.in_force();
-        let pause = pauses.iter().find(|pause| pause.target == ResourceSelector::Everything);
-        pause
-            .map(ToString::to_string)
-            .or_else(|| self.pauses.state().problem())
+        self.running
+            .total_pause()
+            .or_else(|| self.running.pauses.state().problem())
             .or_else(|| self.applies.check_unlocked().err().map(|failure| failure.to_string()))
-            .or_else(|| self.host.noop.then(|| "the agent runs in dry-run mode (`noop`)".to_owned()))
+            .or_else(|| self.running.host.noop.then(|| "the agent runs in dry-run mode (`noop`)".to_owned()))
     }
 
     /// The plan for the graph that runs. Guards run, as they do at any event.
     pub(super) async fn plan_present(&self, reader: PlanReader) -> Result<HostPlan, Failure> {
         let _planning = self.deploys.planning.lock().await;
-        let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
-        let graph = self.engine.graph();
+        let (index, exchange) = (self.running.records.index(), self.running.exchange_report.graph_exchange());
+        let graph = self.running.engine.graph();
         let planned = PlannedGraph {
             graph: &graph,
             index: &index,
@@ -190,7 +199,7 @@ impl AgentControlHandler {
             restarted: None,
         };
         let plan = self.plan_graph(&planned, &[], true, reader).await?;
-        Ok(disclosure::fit(plan.with_remnants(&block_in_place(|| self.pruner.remnants()))))
+        Ok(disclosure::fit(plan.with_remnants(&block_in_place(|| self.running.pruner.remnants()))))
     }
 
     /// The plan for a version whose files are here. `keys` are the fingerprints of its operators.
@@ -205,17 +214,22 @@ impl AgentControlHandler {
             operator: Operator { account: None, keys },
             is_deployed_rollback: terms.rollback_target.is_some(),
             undoes_version: self.deploys.state().is_undone_by(terms.rollback_target),
-            ..self.prune_options(PruneOptions::default())
+            ..prune_options(&self.running, &self.deploys, PruneOptions::default())
         };
-        self.plan_files(Some(bundle), self.options(), given, terms, reader).await
+        self.plan_files(Some(bundle), self.running.options(), given, terms, reader).await
     }
 
     /// The plan for the graph that runs, with other labels.
     pub(super) async fn plan_labels(&self, changes: &LabelChanges, reader: PlanReader) -> Result<HostPlan, Failure> {
-        let (mut labels, mut options) = (self.deploys.directory.labels()?.unwrap_or_default().labels, self.options());
+        let (mut labels, mut options) =
+            (self.deploys.directory.labels()?.unwrap_or_default().labels, self.running.options());
         change_labels(&mut labels, changes);
         options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(labels).collect();
-        let given = self.prune_options(PruneOptions { occasion: Occasion::Labels, ..PruneOptions::default() });
+        let given = prune_options(
+            &self.running,
+            &self.deploys,
+            PruneOptions { occasion: Occasion::Labels, ..PruneOptions::default() },
+        );
         let files = self.deploys.state().active().map(|manifest| manifest.files);
         self.plan_files(files, options, given, PlanTerms::default(), reader).await
     }
@@ -234,8 +248,9 @@ impl AgentControlHandler {
         let scratch = directory.scratch().map_err(unusable)?;
         let top = scratch.path().join("site");
         let unpacked = bundle.map(|bundle| block_in_place(|| self.deploys.blobs.unpack(bundle, &top))).transpose();
-        let choice =
-            unpacked.map_err(unusable)?.map_or_else(|| self.deploys.own_graph.lock().clone(), GraphChoice::unpacked);
+        let choice = unpacked
+            .map_err(unusable)?
+            .map_or_else(|| self.running.load.own_graph.lock().clone(), GraphChoice::unpacked);
         choice.point(&mut options);
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
         options.site.later_move = Some([absolute(&top), absolute(&directory.path("site"))]);
@@ -248,9 +263,10 @@ impl AgentControlHandler {
             applied_as: graph.map(|it| Path::new(&absolute(&directory.path("site"))).join(it)),
             ..given
         };
-        block_in_place(|| self.pruner.record_creations());
-        let (remnants, access) =
-            block_in_place(|| prune::plan(&self.pruner.file, &mut assembled, (&site, &options), &self.host, &given))?;
+        block_in_place(|| self.running.pruner.record_creations());
+        let (remnants, access) = block_in_place(|| {
+            prune::plan(&self.running.pruner.file, &mut assembled, (&site, &options), &self.running.host, &given)
+        })?;
         let mut plan = match &assembled.graph {
             Some(graph) => {
                 let index = HostIndex::new(
@@ -272,7 +288,7 @@ impl AgentControlHandler {
                     values: assembled.expansion.used_values(),
                     restarted: terms
                         .restart
-                        .and_then(|restart| self.restarted_service(restart, &index))
+                        .and_then(|restart| restarted_service(&self.running, restart, &index))
                         .map(|it| it.id.0.clone()),
                 };
                 self.plan_graph(&planned, &[owner], terms.guards, reader).await?
@@ -311,7 +327,7 @@ impl AgentControlHandler {
         let mut known = KnownExports::clone(&self.deploys.exchange.status().exports.known);
         let mut rounds = 0..MESH_READS_MAX;
         loop {
-            let assembled = assemble::assemble(site, options, &known.with_changes(shared), KINDS, &self.host);
+            let assembled = assemble::assemble(site, options, &known.with_changes(shared), KINDS, &self.running.host);
             let wanted = &assembled.exchange.collected_kinds;
             let lacks_keys = assembled.graph.is_some() && !wanted.is_subset(known.view.kinds());
             match self.deploys.mesh.node() {
@@ -325,20 +341,20 @@ impl AgentControlHandler {
 
     fn additions(&self, remnants: &RemnantList, exchange: &GraphExchange) -> PlanAdditions {
         let names = |list: &RemnantList| list.left().map(|it| it.resource.clone()).collect::<BTreeSet<_>>();
-        let released = &names(remnants) - &names(&block_in_place(|| self.pruner.remnants()));
-        let running = self.exchange_report.graph_exchange();
+        let released = &names(remnants) - &names(&block_in_place(|| self.running.pruner.remnants()));
+        let running = self.running.exchange_report.graph_exchange();
         let collects = exchange.collected_kinds.iter().filter(|kind| !running.collected_kinds.contains(*kind));
         PlanAdditions {
             released_count: released.len(),
             released: first_names(released),
             collects: first_names(collects.cloned()),
-            shared: shared_changes(&running, exchange, &self.hostname),
+            shared: shared_changes(&running, exchange, &self.running.hostname),
         }
     }
 
     /// The resources that are new or declared differently. Their built forms would differ by the place of the site.
     fn redeclared(&self, graph: &Graph) -> BTreeSet<Id> {
-        let running = self.engine.graph();
+        let running = self.running.engine.graph();
         let is_known = |new: &Vertex| {
             running.number(&new.id).map(|number| &running.vertices()[number]).is_some_and(|old| {
                 let has_digest = new.declaration != DeclarationDigest::default();
@@ -357,13 +373,13 @@ impl AgentControlHandler {
         reader: PlanReader,
     ) -> Result<HostPlan, Failure> {
         let &PlannedGraph { graph, index, exchange, .. } = planned;
-        let snapshot = self.engine.snapshot();
+        let snapshot = self.running.engine.snapshot();
         let present = snapshot.vertices.iter().filter_map(|it| Some((&it.id, ResourceFacts::of_vertex(it)?)));
         let present: BTreeMap<_, _> = present.collect();
         let (earlier, old_failures) = self.earlier_runs(planned, owners, &present)?;
-        let paused = paused_vertices(&self.pauses.in_force(), index);
+        let paused = paused_vertices(&self.running.pauses.in_force(), index);
         let failed_exports =
-            block_in_place(|| crate::exchange::embed_sources::find_failures(&self.hostname, &exchange.exports));
+            block_in_place(|| crate::exchange::embed_sources::find_failures(&self.running.hostname, &exchange.exports));
         let input = PlanInput {
             guards,
             earlier,
@@ -385,9 +401,6 @@ impl AgentControlHandler {
             .standstill()
             .or_else(|| self.paused_change(&changed, index))
             .or_else(|| self.lack_of_room(&changed, index));
-        let irreversible =
-            changed.iter().filter(|id| !index.traits(id).is_reversible && !plan.is_restorable(graph, id));
-        let irreversible = first_names(irreversible.map(ToString::to_string));
         let shares = self.changed_shares(exchange);
         let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
         let private = crate::plan::files::private_paths(graph);
@@ -402,11 +415,13 @@ impl AgentControlHandler {
             entry.text.push_str(" (not caused by this version)");
         }
         entries.extend(shares.iter().map(|name| share_entry(name)));
-        let review = block_in_place(|| self.review_version(planned, &plan, &old_failures));
+        let PlanRisks { access: review, irreversible, .. } =
+            block_in_place(|| self.review_version(planned, &plan, &old_failures));
+        let irreversible = irreversible.iter().map(|id| &id.0).filter(|id| changed.contains(id));
         Ok(HostPlan {
             waits,
             is_quiet: snapshot.quiet_since.is_some() && !present.values().any(ResourceFacts::is_wrong),
-            irreversible,
+            irreversible: first_names(irreversible.map(ToString::to_string)),
             shares,
             collects: first_names(exchange.collected_kinds.iter().cloned()),
             awaits_login: true,
@@ -420,23 +435,24 @@ impl AgentControlHandler {
             gains_access: first_names(review.effects.gains()).into_iter().collect(),
             access: review.effects,
             entries,
-            interrupts: first_names(planned.interrupted(&plan.results).flat_map(|it| self.drainer.maps_of(it))),
+            interrupts: first_names(planned.interrupted(&plan.results).flat_map(|it| self.running.drainer.maps_of(it))),
             restarts: planned.restarted.is_some(),
-            ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
+            ..HostPlan::of_lines(lines, &self.running.hostname, LINES_MAX)
         })
     }
 
-    /// What a new version means for access, with the warnings about files that no service would load. Blocks.
-    fn review_version(&self, planned: &PlannedGraph<'_>, plan: &Plan, old_failures: &BTreeSet<Id>) -> AccessReview {
-        let Some((access, relations)) = planned.access else { return AccessReview::default() };
+    /// The risks of a new version, with the warnings about files that no service would load. Blocks.
+    fn review_version(&self, planned: &PlannedGraph<'_>, plan: &Plan, old_failures: &BTreeSet<Id>) -> PlanRisks {
+        let Some((access, relations)) = planned.access else { return PlanRisks::default() };
         let changing = plan.changing(planned.graph);
-        let mut review = access.review(&changing, old_failures, planned.graph, relations, &self.host);
+        let mut risks =
+            PlanRisks::of((plan, planned.graph), (planned.graph, relations), access, old_failures, &self.running.host);
         // The login test has a warning of its own about sshd.
         let sshd_config = unloaded_sshd_config(&changing, planned.index);
         let mut others = changing;
         others.retain(|id| sshd_config != Some(printable(&id.to_string())));
-        review.warnings.extend(unloaded_warnings(&others, planned.index, &self.host));
-        review
+        risks.access.warnings.extend(unloaded_warnings(&others, planned.index, &self.running.host));
+        risks
     }
 
     /// What the running engine leaves to the planned graph. Also returns the resources that already fail and that a new
@@ -449,16 +465,19 @@ impl AgentControlHandler {
     ) -> Result<(EarlierRuns, BTreeSet<Id>), Failure> {
         let graph = planned.graph;
         let is_new = planned.changed.is_some();
-        let mut earlier = block_in_place(|| EarlierRuns::load(&self.state_dir, owners, graph, Some(&self.engine)))?;
+        let mut earlier =
+            block_in_place(|| EarlierRuns::load(&self.running.state_dir, owners, graph, Some(&self.running.engine)))?;
         earlier.refreshes.extend(planned.restarted.clone());
-        let difference = diff_graphs(&self.engine.graph(), graph);
+        let difference = diff_graphs(&self.running.engine.graph(), graph);
         let kept =
             graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
         let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
         let is_wrong = |id: &Id| present.get(id).is_some_and(ResourceFacts::is_wrong);
         let old_failures: BTreeSet<Id> = kept
             .iter()
-            .filter(|id| is_new && is_wrong(id) && !self.pauses.is_paused(id) && planned.restarted.as_ref() != Some(id))
+            .filter(|id| {
+                is_new && is_wrong(id) && !self.running.pauses.is_paused(id) && planned.restarted.as_ref() != Some(id)
+            })
             .cloned()
             .collect();
         let is_settled =
@@ -475,8 +494,8 @@ impl AgentControlHandler {
 
     /// Those of the [fingerprints](agent_fingerprint) that belong to a resource that is OK in the running graph.
     pub(super) fn healthy_among(&self, fingerprints: &BTreeSet<ContentHash>) -> BTreeSet<ContentHash> {
-        let graph = self.engine.graph();
-        let snapshot = self.engine.snapshot();
+        let graph = self.running.engine.graph();
+        let snapshot = self.running.engine.snapshot();
         let healthy = snapshot.vertices.iter().filter(|it| ResourceFacts::of_vertex(it).is_none());
         let vertices = healthy.filter_map(|it| graph.number(&it.id)).map(|number| &graph.vertices()[number]);
         let own = vertices.filter(|vertex| takes_agents_answer(&graph, vertex)).map(agent_fingerprint);
@@ -484,7 +503,7 @@ impl AgentControlHandler {
     }
 
     fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {
-        self.pauses.in_force().iter().find_map(|pause| {
+        self.running.pauses.in_force().iter().find_map(|pause| {
             let paused = paused_vertices(std::slice::from_ref(pause), index);
             changed.iter().find(|id| paused.contains(id)).map(|id| format!("{id} is {pause}"))
         })
@@ -498,7 +517,7 @@ impl AgentControlHandler {
             .flat_map(|resource| &resource.paths)
             .map(|path| size(path))
             .sum();
-        let program = self.deploys.rescue.as_ref().map_or(0, |rescue| size(&rescue.program));
+        let program = if self.running.host.is_service { size(Path::new(RUNNING_PROGRAM)) } else { 0 };
         let (directory, needed) = (self.deploys.directory.path(""), copies + program + ROOM_BYTES_MIN);
         let free = rustix::fs::statvfs(&directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         (free < needed).then(|| {
@@ -513,7 +532,7 @@ impl AgentControlHandler {
 
     /// The kinds of exports, and the keys, that other hosts would get differently.
     fn changed_shares(&self, new: &GraphExchange) -> BTreeSet<String> {
-        let old = self.exchange_report.graph_exchange();
+        let old = self.running.exchange_report.graph_exchange();
         let mut shares = BTreeSet::new();
         for (one, other) in [(&*old, new), (new, &*old)] {
             let differing =

@@ -18,8 +18,10 @@ use mgmt_store::{ExportView, Key, PeerRole, Space};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
+use super::FleetQuestions;
 use crate::action::Carrier;
 use crate::content_hash::ContentHash;
+use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::files::blobs::BlobPart;
 use crate::deploy::host::reach::{witness, witness_mesh_port};
 use crate::deploy::leader::publish::{publish, stored_trust};
@@ -29,8 +31,8 @@ use crate::deploy::peers::{call_hosts, call_leader, distribute_bundle, fetch_bun
 use crate::deploy::records::{SiteRecords, StoredHost, all_sites, token_labels};
 use crate::deploy::signed::command::{OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
-use crate::run::control_handler::AgentControlHandler;
-use crate::run::control_handler::host_report::DetailsReader;
+use crate::run::control::host_report::{DetailsReader, HostReporter};
+use crate::run::running_graph::RunningGraph;
 
 /// How long a command waits for the newest state of the store. Without a quorum it gets the local one.
 const FRESH_READ_WAIT: Duration = Duration::from_secs(2);
@@ -50,15 +52,21 @@ async fn catch_up(node: &Node) -> bool {
     result.inspect_err(|error| tracing::debug!(%error, "deploy: using the local state of the store")).is_ok()
 }
 
-impl AgentControlHandler {
+pub(in crate::run) struct FleetRequests {
+    pub(in crate::run) deploys: Arc<HostDeploys>,
+    pub(in crate::run) questions: Arc<FleetQuestions>,
+    pub(in crate::run) reporter: Arc<HostReporter>,
+}
+
+impl FleetRequests {
     pub(crate) fn fleet_responder(self: &Arc<Self>) -> FleetResponder {
-        let (control, runtime) = (Arc::downgrade(self), Handle::current());
+        let (requests, runtime) = (Arc::downgrade(self), Handle::current());
         Box::new(move |from, text| {
             // The runtime of the mesh must not wait for disks and plans.
-            let task = control.upgrade().map(|control| {
+            let task = requests.upgrade().map(|requests| {
                 runtime.spawn(async move {
-                    let node = control.deploys.mesh.node()?;
-                    let reply = Box::pin(control.answer_member(&node, &from, &text))
+                    let node = requests.deploys.mesh.node()?;
+                    let reply = Box::pin(requests.answer_member(&node, &from, &text))
                         .await
                         .map_or_else(MeshControlReply::failed, MeshControlReply::Ok);
                     serde_json::to_string(&reply).ok()
@@ -87,10 +95,12 @@ impl AgentControlHandler {
             }
             FleetRequest::Reach(ports) => to_json(witness(node, from.peer, ports).await?),
             FleetRequest::ReachMesh => to_json(witness_mesh_port(node, from.peer).await?),
-            FleetRequest::Question(question) => to_json(self.answer_question(node, from, question).await),
+            FleetRequest::Question(question) => to_json(self.questions.answer_question(node, from, question).await),
             FleetRequest::Details => {
                 let is_admin = node.setup.query_server.is_admin(from);
-                to_json(self.details(if is_admin { DetailsReader::Admin } else { DetailsReader::Member }).await)
+                to_json(
+                    self.reporter.details(if is_admin { DetailsReader::Admin } else { DetailsReader::Member }).await,
+                )
             }
         })
     }
@@ -125,7 +135,9 @@ impl AgentControlHandler {
 
     /// Answers a command on this host.
     pub(crate) async fn answer_operator(&self, request: Value) -> Result<Value, Failure> {
-        let (deploys, node) = (&self.deploys, self.mesh.node());
+        let deploys = &self.deploys;
+        let RunningGraph { mesh, hostname, .. } = &*self.questions.running;
+        let node = mesh.node();
         Ok(match serde_json::from_value(request).map_err(|error| unknown_request(&error))? {
             OperatorRequest::Obeyed => to_json(deploys.obedience()),
             OperatorRequest::ReadObedience => {
@@ -135,15 +147,14 @@ impl AgentControlHandler {
             OperatorRequest::Site { site, texts } => to_json(snapshot(&*node?, site, texts).await),
             OperatorRequest::Upload(command, parts) => {
                 // The operator may be on another machine.
-                let on_this_host =
-                    |failure: Failure| Failure::new(failure.exit, format!("{}: {failure}", self.hostname));
+                let on_this_host = |failure: Failure| Failure::new(failure.exit, format!("{hostname}: {failure}"));
                 to_json(self.receive_files(&*node?, &command, parts).await.map_err(on_this_host)?)
             }
             OperatorRequest::Distribute(command) => {
                 distribute_bundle(&*node?, &deploys.blobs, &command).await.map(to_json)?
             }
             OperatorRequest::Shared(kinds) => to_json(shared(&*node?, kinds)),
-            OperatorRequest::Healthy(fingerprints) => to_json(self.healthy_among(&fingerprints)),
+            OperatorRequest::Healthy(fingerprints) => to_json(self.questions.planner.healthy_among(&fingerprints)),
             OperatorRequest::Obtain(bundle) => fetch_bundle(&*node?, &deploys.blobs, bundle).await.map(to_json)?,
             OperatorRequest::Fetch(parts) => to_json(with_blobs(&deploys.blobs, |blobs| blobs.serve(parts)).await?),
             OperatorRequest::Publish(site, publication) => {
@@ -152,11 +163,8 @@ impl AgentControlHandler {
             OperatorRequest::Ask { question, hosts, wait_ms } => {
                 to_json(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
             }
-            OperatorRequest::Login { host, .. } if host != self.hostname => {
-                return Err(Failure::new(
-                    Exit::Failed,
-                    format!("the SSH login reached a different host, {}", self.hostname),
-                ));
+            OperatorRequest::Login { host, .. } if host != *hostname => {
+                return Err(Failure::new(Exit::Failed, format!("the SSH login reached a different host, {hostname}")));
             }
             OperatorRequest::Login { version, signal, account, .. } => {
                 let state = deploys.state();
@@ -168,9 +176,9 @@ impl AgentControlHandler {
                 );
                 to_json(state.login_test_phase(version))
             }
-            OperatorRequest::Act(action) => self.act(&action, Carrier::Socket, "").await?,
-            OperatorRequest::Details { host } if host == self.hostname => {
-                to_json(self.details(DetailsReader::Local).await)
+            OperatorRequest::Act(action) => self.questions.operations.act(&action, Carrier::Socket, "").await?,
+            OperatorRequest::Details { host } if host == *hostname => {
+                to_json(self.reporter.details(DetailsReader::Local).await)
             }
             OperatorRequest::Details { host } => details_of(&*node?, &host).await.map(to_json)?,
         })

@@ -29,11 +29,13 @@ use mgmt_mesh::node::Node;
 use mgmt_store::StoreCallError;
 use mgmt_store::client::ReadConsistency;
 
+use crate::deploy::agent_state::HostDeploys;
+use crate::handover::applies::LocalApplies;
 use crate::kinds::kv::WithheldEntries;
 use crate::kinds::reboot::request::{RebootRequest, uptime_s};
 use crate::kinds::reboot::{CheckedReboot, RebootResource};
-use crate::run::control_handler::AgentControlHandler;
 use crate::run::mesh_start::health_entries::withdraw_for_reboot;
+use crate::run::running_graph::RunningGraph;
 
 use decide::{LastReboot, RebootFacts, RebootStep, RolloutState, next_step};
 
@@ -52,7 +54,9 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct RebootTask {
-    control: Arc<AgentControlHandler>,
+    running: Arc<RunningGraph>,
+    deploys: Arc<HostDeploys>,
+    applies: Arc<LocalApplies>,
     mesh: MeshHandle,
     /// The file that a running `mgmt apply` has locked.
     apply_lock: PathBuf,
@@ -71,14 +75,15 @@ fn record_fault(error: impl std::fmt::Display) -> Fault {
 }
 
 impl RebootTask {
-    pub(super) fn new(control: Arc<AgentControlHandler>, host_directory: &Path) -> Self {
-        let mesh = MeshHandle::from_host_extensions(&control.host);
-        Self { control, mesh, apply_lock: host_directory.join("apply/lock") }
+    pub(super) fn new(running: Arc<RunningGraph>, deploys: Arc<HostDeploys>, applies: Arc<LocalApplies>) -> Self {
+        let host_directory = &running.state_dir.clone();
+        let mesh = MeshHandle::from_host_extensions(&running.host);
+        Self { running, deploys, applies, mesh, apply_lock: host_directory.join("apply/lock") }
     }
 
     /// Runs until it is dropped.
     pub(super) async fn run(self) {
-        let checked = CheckedReboot::of(&self.control.host);
+        let checked = CheckedReboot::of(&self.running.host);
         let mut resources = checked.0.subscribe();
         if self.last_reboot() == Ok(None) {
             // The sender lives as long as this future.
@@ -87,7 +92,7 @@ impl RebootTask {
         loop {
             let resource = resources.borrow_and_update().clone();
             let delay = Box::pin(self.advance(resource)).await.unwrap_or_else(|fault| {
-                self.control.set_warning(TOPIC, Some(format!("reboot: {fault}")));
+                self.running.set_warning(TOPIC, Some(format!("reboot: {fault}")));
                 Some(WAIT_INTERVAL)
             });
             tokio::select! {
@@ -101,7 +106,7 @@ impl RebootTask {
 
     /// Makes one step, and returns the time until the next one. `None`: until an event.
     async fn advance(&self, resource: Option<RebootResource>) -> Result<Option<Duration>, Fault> {
-        let graph = self.control.engine.graph();
+        let graph = self.running.engine.graph();
         let resource =
             resource.filter(|own| graph.vertices().iter().any(|it| !it.meta.noop && it.resource.equals(own)));
         let node = self.mesh.node();
@@ -115,11 +120,11 @@ impl RebootTask {
         let step = next_step(&self.gather(resource.as_ref(), node.as_deref()).await?);
         // A shutdown makes the host unready, which must not end its turn.
         let gives_up = matches!(step, RebootStep::Abandon | RebootStep::ReleaseTurn);
-        if gives_up && !self.control.host.systemd.system().is_running().await {
+        if gives_up && !self.running.host.systemd.system().is_running().await {
             return Ok(Some(WAIT_INTERVAL));
         }
         let rest = |warning, delay| {
-            self.control.set_warning(TOPIC, warning);
+            self.running.set_warning(TOPIC, warning);
             Ok(delay)
         };
         match (step, &node) {
@@ -130,8 +135,8 @@ impl RebootTask {
             }
             (RebootStep::Reboot(reason), _) => self.reboot(resource.as_ref(), &reason).await?,
             (RebootStep::Abandon, _) => {
-                WithheldEntries::of(&self.control.host).set_rebooting(false);
-                self.control.host.saved_state.remove(TOPIC, RECORD_NAME).map_err(record_fault)?
+                WithheldEntries::of(&self.running.host).set_rebooting(false);
+                self.running.host.saved_state.remove(TOPIC, RECORD_NAME).map_err(record_fault)?
             }
             (RebootStep::RecordReturn, _) => {
                 self.save(&LastReboot::Finished { boot: boot_id().to_owned(), uptime_s: uptime_s() })?;
@@ -152,11 +157,11 @@ impl RebootTask {
 
     async fn gather(&self, resource: Option<&RebootResource>, node: Option<&Node>) -> Result<RebootFacts, Fault> {
         let other_work = self.other_work().await;
-        let request = RebootRequest::load(&self.control.host.machine)?;
+        let request = RebootRequest::load(&self.running.host.machine)?;
         let unready = other_work.or_else(|| self.unready_graph());
         let (windows, now) = (resource.map_or(&[][..], |resource| &resource.windows), local_second_of_week());
         let stands = |request: &RebootRequest| resource.is_some() && request.marker.as_deref().is_none_or(Path::exists);
-        let is_paused = !self.control.pauses.state().in_force.is_empty();
+        let is_paused = !self.running.pauses.state().in_force.is_empty();
         let request = request.filter(stands);
         // Before the votes are counted: a turn that appears later may have others ahead of it.
         let turn = self.turn_state(resource, node);
@@ -182,7 +187,7 @@ impl RebootTask {
 
     /// Work on this host that the engine does not know.
     async fn other_work(&self) -> Option<String> {
-        let host = &self.control.host;
+        let host = &self.running.host;
         if !host.systemd.system().is_running().await {
             return Some("systemd, which is starting or stopping: see `systemctl list-jobs`".to_owned());
         } else if let Some(wait) = system_work(host).await {
@@ -193,21 +198,21 @@ impl RebootTask {
     }
 
     fn unready_graph(&self) -> Option<String> {
-        let (control, health) = (&self.control, self.control.health());
+        let (running, health) = (&self.running, self.running.health());
         let verdict = verdict(&health, Consumer::Reboot);
-        if control.deploys.state().verification.is_some() {
+        if self.deploys.state().verification.is_some() {
             return Some("deploy verification to finish".to_owned());
-        } else if control.applies.open_apply().is_some() {
+        } else if self.applies.open_apply().is_some() {
             return Some("the verification of the site to finish".to_owned());
-        } else if control.engine.graph_size().1 == 0
+        } else if running.engine.graph_size().1 == 0
             || !verdict.conditions.is_empty()
-            || control.is_compiling.load(Ordering::Relaxed)
+            || running.load.is_compiling.load(Ordering::Relaxed)
         {
             return Some("a graph and settings without errors".to_owned());
-        } else if control.pauses.state().awaits_restart {
+        } else if running.pauses.state().awaits_restart {
             return Some("the agent to restart".to_owned());
         }
-        let graph = control.engine.graph();
+        let graph = running.engine.graph();
         let sources = graph.vertices().iter().filter(|it| it.resource.traits().only_supplies_packages);
         let is_excused = |resource: &ResourceFacts| {
             resource.state == VertexState::Failed
@@ -215,7 +220,7 @@ impl RebootTask {
         };
         let first_cause = verdict.resources.iter().find(|(_, it)| !is_excused(it)).map(|(_, it)| it.name.clone());
         // A resource that has left the graph may still be at work.
-        first_cause.or_else(|| Some(control.engine.working().pop()?.0.to_string()))
+        first_cause.or_else(|| Some(running.engine.working().pop()?.0.to_string()))
     }
 
     fn turn_state(&self, resource: Option<&RebootResource>, node: Option<&Node>) -> RolloutState {
@@ -264,9 +269,9 @@ impl RebootTask {
             self.save(&record)?;
             self.announce(&format!("rebooting the host: {reason}"));
         }
-        let host = &self.control.host;
+        let host = &self.running.host;
         if let Some(node) = self.mesh.node() {
-            withdraw_for_reboot(host, &self.control.exchange_report, &self.control.drainer, &node).await;
+            withdraw_for_reboot(host, &self.running.exchange_report, &self.running.drainer, &node).await;
             // That took seconds. The graph is not asked again: if it collects these entries, each withdrawal would call
             // the reboot off.
             let facts = RebootFacts { unready: self.other_work().await, ..self.gather(resource, Some(&node)).await? };
@@ -280,7 +285,7 @@ impl RebootTask {
             WithheldEntries::of(host).set_rebooting(false);
         }
         let remedy = "`systemd-inhibit --list` shows the programs that block a shutdown";
-        self.control
+        self.running
             .set_warning(TOPIC, failure.map(|fault| format!("cannot reboot, and will try again: {fault}. {remedy}")));
         sleep(SHUTDOWN_WAIT).await;
         Ok(())
@@ -288,16 +293,16 @@ impl RebootTask {
 
     fn announce(&self, text: &str) {
         tracing::info!("reboot: {}", Escaped(text));
-        self.control.records.note(TOPIC, text);
+        self.running.records.note(TOPIC, text);
     }
 
     fn last_reboot(&self) -> Result<Option<LastReboot>, Fault> {
-        let bytes = self.control.host.saved_state.get(TOPIC, RECORD_NAME).map_err(record_fault)?;
+        let bytes = self.running.host.saved_state.get(TOPIC, RECORD_NAME).map_err(record_fault)?;
         bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(record_fault)).transpose()
     }
 
     fn save(&self, record: &LastReboot) -> Result<(), Fault> {
         let bytes = serde_json::to_vec(record).map_err(record_fault)?;
-        block_in_place(|| self.control.host.saved_state.save(TOPIC, RECORD_NAME, &bytes)).map_err(record_fault)
+        block_in_place(|| self.running.host.saved_state.save(TOPIC, RECORD_NAME, &bytes)).map_err(record_fault)
     }
 }

@@ -57,7 +57,7 @@ impl Agent {
         }
         self.save_service_record();
         self.site_watch.edits.expect(self.recorded_files());
-        self.control.records.reserve_room_for_undo();
+        self.running.records.reserve_room_for_undo();
         self.reload();
         if !self.has_graph {
             self.engine.replace(Graph::new("empty"), &BTreeSet::new());
@@ -74,7 +74,7 @@ impl Agent {
 
     pub(in crate::run) fn save_service_record(&self) {
         let Some(start) = &self.settings.service else { return };
-        let (site, versions) = (&self.settings.options.site, self.control.deploys.directory.path(""));
+        let (site, versions) = (&self.settings.options.site, self.deploys.directory.path(""));
         let deployed = self.settings.source.file().filter(|graph| graph.starts_with(versions)).map(Into::into);
         let is_filled = |path: &PathBuf| path.to_str().is_some() && path.metadata().is_ok_and(|file| file.len() > 0);
         let files = match (&deployed, self.has_graph) {
@@ -92,7 +92,7 @@ impl Agent {
         let failure = tokio::task::block_in_place(|| record.save(&self.settings.host_directory)).err();
         let consequence = "repairs continue, but `mgmt plan` may not find the agent's current graph. Fix the \
             cause, then run `systemctl reload mgmt`";
-        self.control.set_warning("record", failure.map(|failure| format!("{failure}; {consequence}")));
+        self.running.set_warning("record", failure.map(|failure| format!("{failure}; {consequence}")));
     }
 
     /// Reads the settings and the program again.
@@ -109,7 +109,7 @@ impl Agent {
                 )),
             ),
         };
-        self.control.set_warning("program", problem);
+        self.running.set_warning("program", problem);
         self.operator.restart.installed_version = version;
         self.reload_settings().await;
         self.operator.tick_at = Some(Instant::now());
@@ -121,10 +121,10 @@ impl Agent {
         let loaded = tokio::task::block_in_place(|| {
             Some(start.source.load()).filter(|loaded| gate.is_whole(&loaded.files, || *loaded != start.source.load()))
         });
-        self.control.set_warning("settings writer", gate.warning("the settings"));
+        self.running.set_warning("settings writer", gate.warning("the settings"));
         let Some(mut loaded) = loaded else {
-            if start.settings.is_none() && self.control.pauses.state().problem().is_none() {
-                self.control.pauses.set_settings_problem(Some("the settings are being written".to_owned()));
+            if start.settings.is_none() && self.running.pauses.state().problem().is_none() {
+                self.running.pauses.set_settings_problem(Some("the settings are being written".to_owned()));
             }
             return;
         };
@@ -137,7 +137,7 @@ impl Agent {
             if start.settings.is_none() {
                 self.apply_listeners(&loaded.settings()).await;
             }
-            return self.control.pauses.set_settings_problem(Some(loaded.problems.join("; ")));
+            return self.running.pauses.set_settings_problem(Some(loaded.problems.join("; ")));
         }
         let new = loaded.settings();
         self.operator.restart.has_other_settings = start.settings.as_ref().is_none_or(|old| old.need_restart_for(&new));
@@ -150,9 +150,9 @@ impl Agent {
             self.update_requests();
         }
         // After a start with problems, only the restart may end the pause: the graph may be the wrong one.
-        self.control.pauses.state().awaits_restart = had_problems || starts_noop;
-        self.control.pauses.set_settings_problem(None);
-        self.control.pauses.recheck_held();
+        self.running.pauses.state().awaits_restart = had_problems || starts_noop;
+        self.running.pauses.set_settings_problem(None);
+        self.running.pauses.recheck_held();
     }
 
     /// For `run` and `apply`: `yield_to` and `origins` describe the machine, so they hold for every graph there.
@@ -176,7 +176,7 @@ impl Agent {
         self.host.safety.programs.set_rules(settings.yield_to.rules());
         // A run that ends when it has converged meets no drift.
         if !self.settings.exit_when_converged {
-            self.control.records.origins.set_mode(settings.origins);
+            self.running.records.origins.set_mode(settings.origins);
         }
     }
 
@@ -184,9 +184,9 @@ impl Agent {
         self.apply_machine_settings(new);
         self.host.safety.removals.iter().for_each(|guard| guard.set_limit(new.removals));
         self.host.safety.undo.iter().for_each(|store| store.set_limits(new.undo));
-        self.control.records.history.set_limits(new.history);
+        self.running.records.history.set_limits(new.history);
         let result = RetentionLimits { undo: new.undo, history: new.history }.save(&self.settings.host_directory);
-        self.control.set_warning(
+        self.running.set_warning(
             "limits",
             result.err().map(|error| {
                 format!("cannot save the undo and history limits: {error}. Fix the cause, then restart the agent")
@@ -195,7 +195,7 @@ impl Agent {
     }
 
     async fn apply_listeners(&mut self, new: &AgentSettings) {
-        self.control.records.hooks.configure(&new.on_failure, &new.on_drift);
+        self.running.records.hooks.configure(&new.on_failure, &new.on_drift);
         self.settings.metrics = new.metrics.listen;
         self.settings.etcd.clone_from(&new.etcd);
         self.open_listeners().await;
@@ -203,7 +203,7 @@ impl Agent {
 
     /// Tries again what may have become right without an event: permissions of directories, a port, a token file.
     pub(super) async fn retry_refused(&mut self) {
-        if self.control.pauses.state().problem().is_some() {
+        if self.running.pauses.state().problem().is_some() {
             self.reload_settings().await;
         }
         if self
@@ -245,13 +245,13 @@ impl Agent {
             None if restart.has_other_settings || restart.is_certain => "new settings need a restart".to_owned(),
             None => {
                 restart.waiting_since = None;
-                self.control.set_warning("restart", None);
+                self.running.set_warning("restart", None);
                 return ControlFlow::Continue(());
             }
         };
-        let index = self.control.records.index();
+        let index = self.running.records.index();
         let drain = || self.engine.drain_unless_working(|id| index.traits(id).runs_commands);
-        let working = match self.control.mesh.locked_commands.close_unless(drain) {
+        let working = match self.running.mesh.locked_commands.close_unless(drain) {
             Ok(Some(working)) => working,
             Ok(None) => {
                 tracing::info!("{reason}: restarting the agent in place");
@@ -261,16 +261,16 @@ impl Agent {
             // It may run for days, so the graph's commands are not withheld for it.
             Err(lock) => {
                 let remedy =
-                    format!("mgmt locks --break {} --holder {}", quoted_if_needed(&lock), self.control.hostname);
+                    format!("mgmt locks --break {} --holder {}", quoted_if_needed(&lock), self.running.hostname);
                 let warning = format!(
                     "{reason}: the restart waits for the command that holds the lock '{lock}'. To stop that command: \
                      `{remedy}`"
                 );
-                self.control.set_warning("restart", Some(warning));
+                self.running.set_warning("restart", Some(warning));
                 return ControlFlow::Continue(());
             }
         };
-        self.control.set_warning("restart", Some(format!("{reason}: the restart waits for {working}")));
+        self.running.set_warning("restart", Some(format!("{reason}: the restart waits for {working}")));
         if restart.waiting_since.get_or_insert_with(Instant::now).elapsed() >= RESTART_PATIENCE {
             restart.is_certain = true;
             self.host.safety.announce_restart();
@@ -283,7 +283,7 @@ impl Agent {
         if std::mem::replace(&mut self.operator.is_ready, true) || self.settings.exit_when_converged {
             return;
         }
-        self.control
+        self.running
             .records
             .note("started", format!("mgmt {}, process {}", env!("CARGO_PKG_VERSION"), std::process::id()));
         if self.host.is_service {
@@ -303,7 +303,7 @@ impl Agent {
                 status += &format!(", {count} {}", state_label(state.word()));
             }
         }
-        if let Some(why) = self.control.refusal() {
+        if let Some(why) = self.running.refusal() {
             // systemd drops a message of more than 4 KiB, and the sign of life with it.
             status += &format!("; {:.500}", Escaped(&why).to_string());
         }
@@ -311,7 +311,7 @@ impl Agent {
     }
 
     fn notify_systemd(&self, message: &[NotifyState<'_>]) {
-        self.control.set_warning(
+        self.running.set_warning(
             "systemd",
             sd_notify::notify(message)
                 .err()

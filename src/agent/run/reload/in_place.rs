@@ -45,7 +45,7 @@ impl Agent {
         drop(self.try_mesh(self.exchange.needs_mesh));
         self.update_requests();
         let refreshes = self.announce_graph(GraphCause::FileRead, None, &graph, None);
-        let difference = self.control.pauses.with_replaced(|| self.engine.replace(graph, &refreshes));
+        let difference = self.running.pauses.with_replaced(|| self.engine.replace(graph, &refreshes));
         self.note_new_graph(GraphCause::FileRead, &difference);
         self.save_service_record();
         self.follow_site(true);
@@ -88,8 +88,8 @@ impl Agent {
         let time = mgmt_base::time::rfc3339(mgmt_engine::Clock::wall());
         let ids: std::collections::BTreeSet<_> = changed.iter().map(|(_, vertex)| vertex.id.clone()).collect();
         self.engine.update_resources(changed);
-        self.control.records.problem_notes().forget_replaced(&time, |id| !ids.contains(id));
-        self.control.guards.graph_changed.notify_one();
+        self.running.records.problem_notes().forget_replaced(&time, |id| !ids.contains(id));
+        self.control.grader.guards.graph_changed.notify_one();
         Some(true)
     }
 }

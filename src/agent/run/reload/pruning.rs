@@ -33,14 +33,19 @@ impl Agent {
     /// Whether an edited site has to be read again later, because it removes something and may be half copied.
     pub(super) fn postpones_edit(&mut self, site: &GraphSite, loaded: &mut LoadedGraph) -> bool {
         let occasion = self.occasion_of_edit();
-        let given = self.control.prune_options(PruneOptions { occasion, ..self.settings.prune.clone() });
+        let given = crate::run::control::pruning::prune_options(
+            &self.running,
+            &self.deploys,
+            PruneOptions { occasion, ..self.settings.prune.clone() },
+        );
         let delay = block_in_place(|| {
             self.settle_ledger_before_load();
-            delay_before(&self.control.pruner, site, loaded, &self.settings, &given, &self.host)
+            delay_before(&self.running.pruner, site, loaded, &self.settings, &given, &self.host)
         });
         // Only this load knows that the labels were confirmed.
         let delay = delay.filter(|_| occasion != Occasion::Labels);
-        let was_waiting = std::mem::replace(&mut *self.control.awaits_quiet_site.lock(), delay.is_some());
+        let was_waiting =
+            self.running.load.awaits_quiet_site.swap(delay.is_some(), std::sync::atomic::Ordering::Relaxed);
         if let Some(delay) = delay {
             self.site_watch.edits.read_again_in(delay);
             if !was_waiting {
@@ -52,7 +57,7 @@ impl Agent {
 
     /// A removal that has succeeded but is not recorded would look like a new one. Blocks.
     fn settle_ledger_before_load(&self) {
-        if self.control.pruner.has_removals() {
+        if self.running.pruner.has_removals() {
             self.settle_ledger();
         }
     }
@@ -63,8 +68,9 @@ impl Agent {
         changed: Vec<(Vertex, ResourceRelations)>,
         edited: Option<&GraphSite>,
     ) -> bool {
-        let given = self.control.prune_options(self.settings.prune.clone());
-        block_in_place(|| self.control.pruner.update(changed, edited.zip(Some(&self.settings.options)), &given))
+        let given =
+            crate::run::control::pruning::prune_options(&self.running, &self.deploys, self.settings.prune.clone());
+        block_in_place(|| self.running.pruner.update(changed, edited.zip(Some(&self.settings.options)), &given))
     }
 
     pub(in crate::run) fn prepare_pruning(&self, loaded: &mut LoadedGraph, occasion: Occasion) {
@@ -72,21 +78,24 @@ impl Agent {
         let (site, options, host) = (&self.site, &self.settings.options, &self.host);
         let input = PruneInput { graph, relations, exchange, switch: switch.as_ref(), site, options, host };
         let is_site_refused = self.site_watch.rejected_site.is_some();
-        let given =
-            self.control.prune_options(PruneOptions { occasion, is_site_refused, ..self.settings.prune.clone() });
-        let state = self.control.deploys.state();
+        let given = crate::run::control::pruning::prune_options(
+            &self.running,
+            &self.deploys,
+            PruneOptions { occasion, is_site_refused, ..self.settings.prune.clone() },
+        );
+        let state = self.deploys.state();
         let new_version = state.verification.as_ref().map(|verification| &verification.manifest);
         let given = PruneOptions {
             is_deployed_rollback: state.active().is_some_and(|manifest| manifest.is_rollback()),
             undoes_version: state.is_undone_by(new_version.and_then(|manifest| manifest.rollback_target())),
             ..given
         };
-        let pruner = &self.control.pruner;
+        let pruner = &self.running.pruner;
         block_in_place(|| {
             self.settle_ledger_before_load();
             let before = pruner.remnants();
             pruner.prepare(input, &given);
-            self.control.remnants_changed.notify_one();
+            self.control.pruning.remnants_changed.notify_one();
             // `apply` prints them at its end.
             if self.settings.state.directory() == self.settings.host_directory {
                 pruner.remnants().log_since(&before);
@@ -102,18 +111,18 @@ impl Agent {
     }
 
     pub(in crate::run) fn next_ledger_time(&self) -> Option<Instant> {
-        let due = self.control.pruner.next_due().map(|time| Instant::now() + time);
+        let due = self.running.pruner.next_due().map(|time| Instant::now() + time);
         self.settles_at.into_iter().chain(due).min().filter(|_| !self.settings.exit_when_converged)
     }
 
     fn settle_ledger(&self) -> bool {
-        let pruner = &self.control.pruner;
+        let pruner = &self.running.pruner;
         pruner.settle(pruner.has_removals().then(|| self.engine.snapshot()).as_ref())
     }
 
     pub(in crate::run) fn keep_ledger(&mut self) {
         self.settles_at = None;
-        if block_in_place(|| self.settle_ledger()) | self.control.pruner.take_due() {
+        if block_in_place(|| self.settle_ledger()) | self.running.pruner.take_due() {
             self.prune_again();
         }
     }

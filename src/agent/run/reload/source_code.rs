@@ -13,7 +13,7 @@ impl Agent {
     pub(in crate::run) fn follow_source_code(&mut self) {
         let Some(start) = self.settings.source_code.take() else { return };
         self.site_watch.compiled_file = Some(start.compiler.file.clone());
-        self.control.is_compiling.store(self.awaits_first_catalog(), Ordering::Relaxed);
+        self.running.load.is_compiling.store(self.awaits_first_catalog(), Ordering::Relaxed);
         self.report_compilation(start.failure.clone());
         self.source_code = Some(CodeFollower::start(start, self.settings.watch_file, &self.host));
     }
@@ -25,7 +25,7 @@ impl Agent {
 
     /// Also true after the compiler has written the first catalog, until the agent has loaded it.
     pub(in crate::run) fn lacks_first_catalog(&self) -> bool {
-        self.awaits_first_catalog() || self.control.is_compiling.load(Ordering::Relaxed)
+        self.awaits_first_catalog() || self.running.load.is_compiling.load(Ordering::Relaxed)
     }
 
     /// Returns whether a new graph runs now.
@@ -51,7 +51,7 @@ impl Agent {
                 if let Some(why) = failure.filter(|_| self.awaits_first_catalog()) {
                     self.set_graph_error(Some(why));
                 }
-                self.control.is_compiling.store(false, Ordering::Relaxed);
+                self.running.load.is_compiling.store(false, Ordering::Relaxed);
                 return has_succeeded && self.reload();
             }
         }
@@ -59,7 +59,7 @@ impl Agent {
     }
 
     fn report_compilation(&self, failure: Option<String>) {
-        self.control.set_warning(
+        self.running.set_warning(
             front_end::NAME,
             failure.map(|why| match self.awaits_first_catalog() {
                 true => why,

@@ -10,11 +10,10 @@ use mgmt_site::site_files::{graph_path, is_graph_directory, is_graph_member, lis
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch};
+use crate::graph_choice::GraphChoice;
 use crate::handover::SiteOffer;
 use crate::handover::admission::{PresentGraph, admit};
 use crate::handover::site_directory::SiteDirectory;
-use crate::handover::steps::HandoverStep;
 use crate::prune::Occasion;
 use crate::run::Agent;
 use crate::run::loading::{GraphCause, LoadedGraph, load_quietly, with_logged_problems};
@@ -26,34 +25,8 @@ const BEGUN_COPY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FIRST_CHECKS_WAIT: Duration = Duration::from_secs(1);
 
 impl Agent {
-    /// Returns whether another graph runs now.
-    pub(in crate::run) async fn serve_handover(&mut self, step: HandoverStep) -> bool {
-        match step {
-            HandoverStep::Admit(offer, reply) => {
-                drop(reply.send(self.admit_site(&offer).await));
-                false
-            }
-            HandoverStep::Install(offer, copy, reply) => {
-                let result = self.install_site(&offer, &copy).await;
-                let is_installed = result.is_ok();
-                drop(reply.send(result));
-                is_installed
-            }
-            HandoverStep::LoadPrevious(reply) => {
-                if let Some(choice) = block_in_place(|| GraphChoice::reread_setting(&mut self.settings)) {
-                    *self.control.deploys.own_graph.lock() = choice;
-                }
-                self.site_watch.sources.forget_sources();
-                let result = self.switch_site(SiteSwitch::Load(None)).await;
-                self.site_watch.edits.accept(&self.site.paths());
-                drop(reply.send(result.map(drop).map_err(|why| Failure::new(Exit::Graph, why))));
-                true
-            }
-        }
-    }
-
     /// `None` if the agent is about to restart, and may then run another graph.
-    async fn admit_site(&mut self, offer: &SiteOffer) -> Result<Option<SiteDirectory>, Failure> {
+    pub(super) async fn admit_site(&mut self, offer: &SiteOffer) -> Result<Option<SiteDirectory>, Failure> {
         // The settings may have been written a moment ago.
         self.reload_settings().await;
         let Some(start) = &self.settings.service else {
@@ -61,7 +34,7 @@ impl Agent {
                  agent with `systemctl start mgmt` or `mgmt agent`";
             return Err(Failure::new(Exit::Failed, message));
         };
-        if let Some(problem) = self.control.pauses.state().problem() {
+        if let Some(problem) = self.running.pauses.state().problem() {
             return Err(Failure::new(Exit::Graph, format!("the agent cannot apply anything: {problem}")));
         }
         let restart = &self.operator.restart;
@@ -73,13 +46,12 @@ impl Agent {
     }
 
     fn present_graph(&self, source: &SettingsSource, setting: &Path, offer: &SiteOffer) -> PresentGraph {
-        let (directory, deploys) = (SiteDirectory::of(source), &self.control.deploys);
+        let (directory, deploys) = (SiteDirectory::of(source), &self.deploys);
         let graph = graph_path(setting);
         let has_files = !is_graph_directory(&graph)
             || list_directory(&graph).map_or(true, |paths| paths.iter().any(|path| is_graph_member(path)));
-        let runs_what_is_on_disk = self.control.graph_error.lock().is_none()
-            && !self.site.is_outdated()
-            && !self.site_watch.edits.is_waiting();
+        let runs_what_is_on_disk =
+            self.running.load.error.lock().is_none() && !self.site.is_outdated() && !self.site_watch.edits.is_waiting();
         let has_no_resources = runs_what_is_on_disk && self.engine.graph_size().1 == 0;
         let obeyed = deploys.obedience().map(|site| site.name);
         PresentGraph {
@@ -97,11 +69,11 @@ impl Agent {
     }
 
     /// Afterwards, `copy` is the previous site. After a failure, everything is as it was.
-    async fn install_site(&mut self, offer: &SiteOffer, copy: &Path) -> Result<(), Failure> {
+    pub(super) async fn install_site(&mut self, offer: &SiteOffer, copy: &Path) -> Result<(), Failure> {
         let restarts = || Failure::new(Exit::TryAgain, "the agent's settings changed: run the command again");
         let directory = self.admit_site(offer).await?.ok_or_else(restarts)?;
         // The old graph must not apply the files of the new one.
-        self.control.pauses.set_switching(true);
+        self.running.pauses.set_switching(true);
         self.wait_for_begun_copies().await;
         self.site_watch.forget_edits();
         let result = block_in_place(|| self.exchange_site(&directory, copy, offer)).map(|(site, mut loaded)| {
@@ -109,7 +81,7 @@ impl Agent {
             self.site_watch.rejected_site = None;
             self.site_watch.sources.forget_sources();
             self.settings.prune.operator.clone_from(&offer.operator);
-            self.control.pruner.note_complete_site();
+            self.running.pruner.note_complete_site();
             self.accept(&mut loaded);
             let occasion = if offer.restores.is_some() { Occasion::Rollback } else { Occasion::Other };
             self.prepare_pruning(&mut loaded, occasion);
@@ -119,7 +91,7 @@ impl Agent {
         });
         self.site_watch.edits.accept(&self.site.paths());
         self.follow_site(true);
-        self.control.pauses.set_switching(false);
+        self.running.pauses.set_switching(false);
         self.update_requests();
         // While it was paused, the graph counted as converged. The log should not say so before the first checks.
         tokio::time::timeout(FIRST_CHECKS_WAIT, self.wait_for_checks()).await.ok();
@@ -127,7 +99,7 @@ impl Agent {
     }
 
     async fn wait_for_begun_copies(&self) {
-        let (index, deadline) = (self.control.records.index(), Instant::now() + BEGUN_COPY_WAIT);
+        let (index, deadline) = (self.running.records.index(), Instant::now() + BEGUN_COPY_WAIT);
         let copies = |id: &Id| index.traits(id).writes_contents();
         while self.engine.working().iter().any(|(id, _)| copies(id)) && Instant::now() < deadline {
             tokio::time::sleep(BEGUN_COPY_POLL_INTERVAL).await;
@@ -169,8 +141,8 @@ impl Agent {
             // The agent has made this change itself, so it needs no restart.
             running.graph = setting;
         }
-        *self.control.deploys.own_graph.lock() = choice;
-        self.control.options.lock().clone_from(&self.settings.options);
+        *self.running.load.own_graph.lock() = choice;
+        self.running.load.options.lock().clone_from(&self.settings.options);
         Ok((site, loaded))
     }
 }

@@ -1,9 +1,9 @@
 //! `mgmt apply SITE --agent`: copies a site, plans the copy, hands it to the agent, and prints what the agent does.
 
-mod consent;
 mod copy_plan;
 mod follow;
 pub(in crate::cli) mod outcome;
+mod prompt;
 pub(in crate::cli) mod request;
 pub(in crate::cli) mod session;
 mod site_review;
@@ -15,10 +15,9 @@ use mgmt_agent::handover::copy::SiteOrigin;
 use mgmt_agent::handover::version::{VerificationRecord, VersionResult};
 use mgmt_agent::handover::{ResultWait, SiteOffer};
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::run_result::{RunEnding, RunResult};
+use mgmt_agent::run_result::RunEnding;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
-use mgmt_engine::report::VertexState;
 use mgmt_fleet::caller::{local_operator, operator_name};
 use mgmt_site::front_end::SourceCode;
 use serde::Serialize;
@@ -71,7 +70,7 @@ impl Handover<'_> {
         let (mut session, destination) = HandoverSession::open(self.host_dir, &offer, wait)?;
         self.origin.copy_to(&destination).map_err(with_old_site)?;
         let plan = CopyPlan::make(self, &destination, style).map_err(with_old_site)?;
-        let terms = consent::agree_on_terms(self, &plan, &destination, style)?;
+        let terms = prompt::agree_on_terms(self, &plan, &destination, style)?;
         let follower = Follower {
             print_event: (!self.output.is_data()).then(|| print_events(progress, style)),
             site: destination.site.display().to_string(),
@@ -83,7 +82,10 @@ impl Handover<'_> {
             work.result.remnants.remove_listed(&plan.remnants);
         }
         Failure::unless_closed(self.print_result(&work, plan.record, &destination.site, style))?;
-        Ok(exit_code(&work.result, self.has_detailed_exit))
+        if work.result.ending == RunEnding::TimedOut {
+            print_message("The agent continues with the new site. `mgmt status` shows its progress.\n");
+        }
+        Ok(work.result.exit(self.has_detailed_exit))
     }
 
     fn print_result(
@@ -149,13 +151,4 @@ fn site_graph(args: &ApplyArgs) -> Result<PathBuf, Failure> {
         Some(path) => Ok(path.to_owned()),
         None => needs_site(),
     }
-}
-
-fn exit_code(result: &RunResult, is_detailed: bool) -> Exit {
-    if result.ending == RunEnding::TimedOut {
-        print_message("The agent continues with the new site. `mgmt status` shows its progress.\n");
-        return Exit::TimedOut;
-    }
-    let has_changes = result.count(&[VertexState::Changed, VertexState::WouldChange]) > 0;
-    Exit::from_result(!result.is_success(), has_changes, is_detailed)
 }

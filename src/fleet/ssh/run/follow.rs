@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use mgmt_agent::change::machine::FailureDecision;
 use mgmt_agent::change::verification::RATE_LIMIT_WINDOW;
+use mgmt_agent::handover::answers::OperatorAnswer;
 use mgmt_agent::handover::open_apply::{ApplyProgress, LOGIN_TIME};
-use mgmt_agent::handover::sent::OperatorAnswer;
 use mgmt_agent::handover::terms::{ApplyTerms, LoginTerms};
 use mgmt_base::attempts::attempts;
 use mgmt_base::diagnostic::Escaped;

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use mgmt_agent::change::consent::{Consent, LoginProof};
 use mgmt_agent::deploy::messages::PlannedOutcome;
-use mgmt_agent::handover::sent::SentTerms;
 use mgmt_agent::handover::terms::{ApplyTerms, LoginTerms, SiteSource};
 use mgmt_agent::handover::version::{ApplyOutcome, LoginOutcome, VersionResult};
+use mgmt_agent::run::SentTerms;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 
-use super::consent::{Consent, Turn};
 use super::follow::{JobFollower, test_login};
 use super::planned_host::{PlannedHost, host_options, labels_in_run};
 use super::stops;
@@ -28,7 +28,7 @@ pub(super) struct Rollout<'a> {
     /// Those of `mgmt apply` on each host.
     pub(super) options: &'a [String],
     pub(super) source: SiteSource,
-    pub(super) consent: Consent<'a>,
+    pub(super) consent: Consent,
     pub(super) console: &'a dyn Console,
 }
 
@@ -51,7 +51,7 @@ impl Rollout<'_> {
         let mut failed_canary = None;
         while let Some(number) = next_alone(hosts, &tried) {
             let host = &mut hosts[number];
-            if let Err(setback) = self.apply_host(host, Turn::Canary) {
+            if let Err(setback) = self.apply_host(host, LoginProof::Command { is_canary: true }) {
                 setbacks.add(host.name(), setback);
                 failed_canary = Some(host.name().to_owned());
                 break;
@@ -67,7 +67,7 @@ impl Rollout<'_> {
             let result = match &failed_canary {
                 Some(canary) if stops::count() == 0 => Err(SetbackKind::NotStarted
                     .because(format!("the rollout stopped at the canary {canary}. To exclude that host, use --on"))),
-                _ => self.apply_host(host, Turn::Later),
+                _ => self.apply_host(host, LoginProof::Command { is_canary: false }),
             };
             (host.name().to_owned(), result)
         });
@@ -77,11 +77,11 @@ impl Rollout<'_> {
         Ok(())
     }
 
-    fn apply_host(&self, planned: &mut PlannedHost, turn: Turn) -> Result<(), Setback> {
+    fn apply_host(&self, planned: &mut PlannedHost, proof: LoginProof) -> Result<(), Setback> {
         if stops::count() > 0 {
             return Err(SetbackKind::NotStarted.because("interrupted"));
         }
-        let terms = ApplyTerms { source: self.source.clone(), ..self.consent.terms(planned, turn) };
+        let terms = ApplyTerms { source: self.source.clone(), ..self.consent.terms(&planned.plan.risks, proof) };
         let host = &mut planned.host;
         let run = format!("{}-{}", unix_ms(), std::process::id());
         let sent = SentTerms {
@@ -89,7 +89,7 @@ impl Rollout<'_> {
             operator: operator_address(),
             account: planned.sender.login.account.clone(),
             labels: labels_in_run(host, self.options),
-            failed_units: planned.plan.risks.failed_units.clone(),
+            failed_units: planned.plan.risks.failing.clone(),
         };
         let job = ApplyJob { options: host_options(host, self.options), sender: planned.sender.clone(), terms: sent };
         match host.worker.ask::<()>(&WorkerRequest::Start { run: run.clone(), job: Box::new(job) }) {

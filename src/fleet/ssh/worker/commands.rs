@@ -3,15 +3,16 @@
 use std::path::Path;
 
 use mgmt_agent::action::HostAction;
-use mgmt_agent::handover::sent::SentApply;
+use mgmt_agent::change::risks::PlanRisks;
 use mgmt_agent::plan::Plan;
 use mgmt_agent::prune::{PruneOptions, RemnantList};
+use mgmt_agent::run::SentApply;
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Graph;
 use mgmt_site::assemble::{AssembledGraph, PartSummary};
 
-use crate::ssh::protocol::{ApplySummary, FutureMember, PlanRisks};
+use crate::ssh::protocol::{ApplySummary, FutureMember};
 
 /// The arguments of `mgmt plan` or `mgmt apply`.
 pub struct GraphCommand<'a> {

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use mgmt_agent::handover::sent::{OperatorAnswer, SentApply, applied_site};
+use mgmt_agent::handover::answers::OperatorAnswer;
 use mgmt_agent::handover::version::VersionResult;
+use mgmt_agent::run::{SentApply, applied_site};
 use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;

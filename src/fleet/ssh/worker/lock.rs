@@ -17,14 +17,18 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Others take the lock of a run for a moment, to see whether it is free.
 const RUN_LOCK_WAIT: Duration = Duration::from_secs(3);
 const RUN_LOCK: &str = "run.lock";
+/// Holds the name of the last operator who got the host.
+const OPERATOR_LOCK: &str = "operator.lock";
 
 pub(super) struct HostLock(File);
 
 fn busy() -> Failure {
-    Failure::new(
-        Exit::TryAgain,
-        "another `mgmt apply --ssh` or `mgmt enroll` is running on the host: try again when it has finished",
-    )
+    let holder = std::fs::read_to_string(Path::new(WORK_DIRECTORY).join(OPERATOR_LOCK)).unwrap_or_default();
+    let by = if holder.is_empty() { holder } else { format!(", started by {holder}") };
+    let message = format!(
+        "another `mgmt apply --ssh` or `mgmt enroll` is running on the host{by}: try again when it has finished"
+    );
+    Failure::new(Exit::TryAgain, message)
 }
 
 impl HostLock {
@@ -47,18 +51,22 @@ impl HostLock {
         attempts(wait, RETRY_INTERVAL).find_map(|()| attempt().transpose()).unwrap_or_else(|| Err(busy()))
     }
 
-    pub(super) fn for_operator(wait: Duration) -> Result<Self, Failure> {
+    pub(super) fn for_operator(wait: Duration, operator: &str) -> Result<Self, Failure> {
         Self::within(wait, || {
-            let Ok(lock) = Self::try_file("operator.lock")? else { return Ok(None) };
+            let Ok(lock) = Self::try_file(OPERATOR_LOCK)? else { return Ok(None) };
             Ok(Self::try_file(RUN_LOCK)?.ok().map(|_| lock))
-        })
+        })?
+        .held_by(operator)
     }
 
     pub(super) fn for_run(run: &str) -> Result<Self, Failure> {
-        let mut lock = Self::within(RUN_LOCK_WAIT, || Ok(Self::try_file(RUN_LOCK)?.ok()))?;
-        let written =
-            lock.0.set_len(0).and_then(|()| lock.0.write_all(format!("{run} {}", std::process::id()).as_bytes()));
-        written.map(|()| lock).map_err(|error| Failure::path("write to", Path::new(WORK_DIRECTORY), &error))
+        Self::within(RUN_LOCK_WAIT, || Ok(Self::try_file(RUN_LOCK)?.ok()))?
+            .held_by(&format!("{run} {}", std::process::id()))
+    }
+
+    fn held_by(mut self, holder: &str) -> Result<Self, Failure> {
+        let written = self.0.set_len(0).and_then(|()| self.0.write_all(holder.as_bytes()));
+        written.map(|()| self).map_err(|error| Failure::path("write to", Path::new(WORK_DIRECTORY), &error))
     }
 
     /// The process of this run, while it holds the lock.

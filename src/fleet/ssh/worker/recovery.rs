@@ -1,7 +1,7 @@
 //! Ends an apply whose process is gone, after a kill or a reboot. The rescue timer does that, or else the next worker.
 
-use mgmt_agent::handover::sent::SentApply;
 use mgmt_agent::handover::version::ApplyOutcome;
+use mgmt_agent::run::SentApply;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;

@@ -10,9 +10,9 @@ use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
-use mgmt_agent::handover::sent::{SentApply, applied_site};
 use mgmt_agent::plan::files::Disclosure;
 use mgmt_agent::prune::PruneOptions;
+use mgmt_agent::run::{SentApply, applied_site};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::{Exit, Failure};
@@ -90,7 +90,7 @@ impl StagedSite {
                 let applies = SentApply::load(host_dir)?;
                 plan.summary.warnings.extend(applies.warnings());
                 if !is_enrolled {
-                    plan.replaces = applies.active_version();
+                    plan.replaces = applies.history().active_version().cloned();
                 }
                 relative_to(&site, &plan)
             }

@@ -218,11 +218,15 @@ async fn revive_unit(unit: &EarlierUnit, verb: &str) -> Result<(), Fault> {
     if unit.file_state == "enabled" && unit_property(unit, "UnitFileState").await? != "enabled" {
         command_unit(unit, "enable").await?;
     }
-    // A unit that has failed too often refuses to start.
-    if unit_property(unit, "ActiveState").await? == "failed" {
-        command_unit(unit, "reset-failed").await?;
+    // Even starts that worked count toward `StartLimitBurst=`. A unit that systemd has unloaded has no count.
+    let state = unit_property(unit, "ActiveState").await?;
+    let has_failed = state == "failed";
+    // Starting an active wrapper would start the parts that somebody has stopped.
+    let needs_job = unit.was_running && (verb, &*state) != ("start", "active");
+    if has_failed || needs_job {
+        command_unit(unit, "reset-failed").await.or_else(|fault| if has_failed { Err(fault) } else { Ok(()) })?;
     }
-    if unit.was_running {
+    if needs_job {
         // A start or reload would wait for `RestartSec=`.
         let awaits_restart = unit_property(unit, "SubState").await?.starts_with("auto-restart");
         command_unit(unit, if awaits_restart { "restart" } else { verb }).await?;

@@ -230,12 +230,20 @@ impl SignalListener {
                 match body.deserialize::<(&str, BTreeMap<&str, Variant<'_>>, Vec<&str>)>() {
                     // Each change is also reported for the interface of the unit's type.
                     Ok((interface, properties, _)) if interface != UNIT_INTERFACE => {
-                        if let Some(Variant::Str(result)) = properties.get("Result") {
-                            self.registry.handle_result(path.as_str(), result);
+                        if let Some(Variant::Str(result)) = properties.get("Result")
+                            && let Some(Variant::U32(restarts)) = properties.get("NRestarts")
+                        {
+                            self.registry.handle_counters(path.as_str(), result, *restarts);
                         }
                     }
                     Ok((_, properties, _)) => {
-                        self.registry.handle_change(path.as_str(), UnitStateDigest::from_signal(&properties).as_ref())
+                        let state = UnitStateDigest::from_signal(&properties);
+                        if let Some(state) = &state
+                            && let Some(Variant::U64(stamp)) = properties.get("StateChangeTimestampMonotonic")
+                        {
+                            self.registry.record_run_state(path.as_str(), state, *stamp);
+                        }
+                        self.registry.handle_change(path.as_str(), state.as_ref());
                     }
                     Err(_) => self.registry.handle_change(path.as_str(), None),
                 }

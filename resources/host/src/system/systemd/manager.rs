@@ -1,6 +1,6 @@
 //! A systemd service manager, with the D-Bus calls to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use mgmt_engine::resource::{Fault, Signal, StopSignal, Urgency};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot, watch as latest};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch as latest};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::export::serde::Serialize;
@@ -19,16 +19,23 @@ use crate::system::systemd::calls::{
     LinkChange, MANAGER_INTERFACE, ManagerCalls, PENDING_CALLS_MAX, SYSTEMD_PATH, unreadable_reply,
 };
 use crate::system::systemd::changed_files;
-use crate::system::systemd::crashes::ServiceCrash;
 use crate::system::systemd::follow::{BusState, SignalListener};
-use crate::system::systemd::parts::FailedPart;
-use crate::system::systemd::registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription, UnitSubscriptions};
+use crate::system::systemd::followed::{FollowedService, JudgedService};
+use crate::system::systemd::registry::{
+    EventMute, KeptUnitStates, SubscriberId, UnitClaim, UnitSubscription, UnitSubscriptions,
+};
 use crate::system::systemd::reloads::{LinkRequest, ReloadQueue};
-use crate::system::systemd::unit::{self, JobResult, LoadState, SystemdUnit, UnitActivity};
+use crate::system::systemd::runs::{RunRules, UnitRuns};
+use crate::system::systemd::unit::{self, JobResult, LoadState, SystemdUnit, UnitActivity, UnitStateDigest};
 use crate::system::watches::FileWatches;
 
 /// How long a running operation waits for a lost connection to come back.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the event of a state may come after a read that showed the state. After that, the event counts as lost.
+const LATE_EVENT_MAX: Duration = Duration::from_millis(250);
+const LATE_EVENT_POLL: Duration = Duration::from_millis(2);
+const NO_SUCH_UNIT: &str = "org.freedesktop.systemd1.NoSuchUnit";
+const NO_SUCH_JOB: &str = "org.freedesktop.systemd1.NoSuchJob";
 
 /// The service manager of the system or of a user. Shared by all its users.
 #[derive(Debug)]
@@ -145,45 +152,71 @@ impl ServiceManager {
         }
     }
 
-    /// Follows whether these parts of the subscriber's unit have failed, until the next call or the end of the
-    /// subscription.
+    /// See [`UnitClaim`].
+    pub fn claim(&self, unit: &str) -> UnitClaim {
+        self.registry.claim(unit)
+    }
+
+    #[must_use]
+    pub fn is_claimed(&self, unit: &str) -> bool {
+        self.registry.is_claimed(unit)
+    }
+
+    /// Records the runs of a service from now on, and returns when the record has reached the state `unit`.
     ///
     /// # Errors
     /// systemd cannot be reached.
-    pub async fn follow_parts(
+    pub async fn follow_runs(
         &self,
-        subscriber: SubscriberId,
-        wrapper: &str,
-        parts: &BTreeSet<String>,
+        subscriber: Option<SubscriberId>,
+        service: FollowedService,
+        unit: &SystemdUnit,
     ) -> Result<(), Fault> {
-        self.registry.follow_parts(subscriber, wrapper, parts);
-        for part in parts {
-            self.registry.record_part(part, self.read_activity(part).await?.active);
+        let name = &unit.id;
+        let role = service.role;
+        if let Some(subscriber) = subscriber {
+            self.registry.follow(subscriber, service);
+        }
+        if !name.ends_with(".service") {
+            return Ok(());
+        }
+        if unit.awaits_restart() {
+            let micros = self.type_property(name, "RestartUSec").await?.and_then(|micros| micros.parse().ok());
+            self.with_runs(name, |runs| runs.restart_delay = Duration::from_micros(micros.unwrap_or(0)));
+        }
+        let deadline = Instant::now() + LATE_EVENT_MAX;
+        let stamp = || self.with_runs(name, |runs| runs.stamp);
+        while stamp().is_some_and(|stamp| stamp < unit.state_stamp) && Instant::now() < deadline {
+            sleep(LATE_EVENT_POLL).await;
+        }
+        if stamp() < Some(unit.state_stamp) {
+            let result = self.type_property(name, "Result").await?.unwrap_or_default();
+            let restarts = self.type_property(name, "NRestarts").await?.and_then(|count| count.parse().ok());
+            self.with_runs(name, |runs| {
+                if runs.stamp < Some(unit.state_stamp) {
+                    runs.record_counters(&result, restarts.unwrap_or(0));
+                    runs.record_read(&UnitStateDigest::of(unit), unit.state_stamp, unit.state_began(), role);
+                }
+            });
         }
         Ok(())
     }
 
-    /// The followed parts that have failed. Makes no call.
+    /// Reads or changes the record of a service. `unit` is its own name, not an alias.
+    pub fn with_runs<T>(&self, unit: &str, access: impl FnOnce(&mut UnitRuns) -> T) -> T {
+        self.registry.with_followed(|followed| access(&mut followed.record_of(unit).runs))
+    }
+
+    /// Judges all services that resources follow. Makes no call.
     #[must_use]
-    pub fn failed_parts(&self) -> BTreeSet<FailedPart> {
-        self.registry.failed_parts()
+    pub fn judge_services(&self, rules: &RunRules) -> Vec<JudgedService> {
+        self.registry.with_followed(|followed| followed.judge(rules, Instant::now()))
     }
 
-    /// The subscribed services that crashed since the last call or are still down, and that systemd restarts by itself.
-    /// Includes only those that their subscriber changed at `changed_since` or later. Makes no call.
-    #[must_use]
-    pub fn take_crashes(&self, changed_since: Instant) -> Vec<ServiceCrash> {
-        self.registry.take_crashes(changed_since)
-    }
-
-    /// Records that a subscriber has started or restarted its unit, so that crashes of earlier runs are not reported.
-    pub fn record_start(&self, subscriber: SubscriberId) {
-        self.registry.record_start(subscriber);
-    }
-
-    /// Records that a subscriber is about to stop its unit and keep it stopped, so that its crashes are not reported.
-    pub fn record_stop(&self, subscriber: SubscriberId) {
-        self.registry.record_stop(subscriber);
+    /// Sends the crashes of followed services to this queue, each with its `Result`. Of a restart loop, only the first
+    /// ones are sent.
+    pub fn report_crashes(&self, reports: mpsc::Sender<(FollowedService, String)>) {
+        self.registry.report_crashes(reports);
     }
 
     /// Suppresses events for a subscriber while it changes the unit itself, until the returned value is dropped. What
@@ -353,25 +386,6 @@ impl ServiceManager {
         })
     }
 
-    /// Like [`Self::type_property`], for a time in microseconds. It is zero for a unit that does not have it.
-    ///
-    /// # Errors
-    /// systemd cannot be reached.
-    pub async fn time_property(&self, unit: &str, property: &str) -> Result<Duration, Fault> {
-        let micros = self.type_property(unit, property).await?;
-        Ok(Duration::from_micros(micros.and_then(|micros| micros.parse().ok()).unwrap_or(0)))
-    }
-
-    /// Part of an error message if a service's `RestartSec=` is too long to wait for, and `None` otherwise.
-    ///
-    /// # Errors
-    /// systemd cannot be reached.
-    pub async fn describe_long_restart_delay(&self, unit: &str) -> Result<Option<String>, Fault> {
-        let delay = self.time_property(unit, "RestartUSec").await?;
-        Ok((delay > RESTART_DELAY_MAX)
-            .then(|| format!("systemd waits {} s before it restarts it; see `journalctl -u {unit}`", delay.as_secs())))
-    }
-
     /// The paths or patterns in `EnvironmentFile=` of a service. Other units have none.
     ///
     /// # Errors
@@ -441,7 +455,7 @@ impl ServiceManager {
     /// # Errors
     /// systemd cannot be reached.
     pub async fn reset_failed(&self, unit: &str) -> Result<(), Fault> {
-        self.call("ResetFailedUnit", &(unit,)).await.map(|_| ())
+        self.call_unless_gone("ResetFailedUnit", &(unit,), NO_SUCH_UNIT).await.map(drop)
     }
 
     /// Creates a scope for running processes. The scope is removed after its last process has ended. `name` ends with
@@ -475,9 +489,19 @@ impl ServiceManager {
     /// # Errors
     /// systemd cannot be reached.
     pub async fn kill(&self, unit: &str, signal: i32) -> Result<(), Fault> {
-        match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "KillUnit", &(unit, "all", signal)).await? {
-            Ok(_) => Ok(()),
-            Err(error) if error_name(&error).as_deref() == Some("org.freedesktop.systemd1.NoSuchUnit") => Ok(()),
+        self.call_unless_gone("KillUnit", &(unit, "all", signal), NO_SUCH_UNIT).await.map(drop)
+    }
+
+    /// Returns false if systemd answers with the error `gone`.
+    async fn call_unless_gone(
+        &self,
+        method: &str,
+        body: &(impl Serialize + DynamicType + Sync),
+        gone: &str,
+    ) -> Result<bool, Fault> {
+        match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, method, body).await? {
+            Ok(_) => Ok(true),
+            Err(error) if error_name(&error).as_deref() == Some(gone) => Ok(false),
             Err(error) => Err(Fault::new(error_text(&error))),
         }
     }
@@ -497,21 +521,13 @@ impl ServiceManager {
     /// Whether systemd still has this job.
     async fn has_job(&self, job: &str) -> Result<bool, Fault> {
         let Some(id) = job.rsplit('/').next().and_then(|id| id.parse::<u32>().ok()) else { return Ok(false) };
-        match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "GetJob", &(id,)).await? {
-            Ok(_) => Ok(true),
-            Err(error) if error_name(&error).as_deref() == Some("org.freedesktop.systemd1.NoSuchJob") => Ok(false),
-            Err(error) => Err(Fault::new(error_text(&error))),
-        }
+        self.call_unless_gone("GetJob", &(id,), NO_SUCH_JOB).await
     }
 
     /// Cancels a job if it still exists.
     async fn cancel(&self, job: &str) -> Result<(), Fault> {
         let Some(id) = job.rsplit('/').next().and_then(|id| id.parse::<u32>().ok()) else { return Ok(()) };
-        match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "CancelJob", &(id,)).await? {
-            Ok(_) => Ok(()),
-            Err(error) if error_name(&error).as_deref() == Some("org.freedesktop.systemd1.NoSuchJob") => Ok(()),
-            Err(error) => Err(Fault::new(error_text(&error))),
-        }
+        self.call_unless_gone("CancelJob", &(id,), NO_SUCH_JOB).await.map(drop)
     }
 
     /// Waits until a lost systemd is back, or until `stop` is signalled.
@@ -601,8 +617,6 @@ fn type_interface(suffix: &str) -> Option<&'static str> {
 /// How long to wait for the end of a job before asking whether it still exists. Signals that are lost because the bus
 /// or systemd restarts are noticed anyway; this covers unforeseen cases.
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(15);
-/// The longest `RestartSec=` that mgmt waits for.
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
 /// How long the signal of a job may be late after systemd has removed the job.
 const LATE_SIGNAL_MAX: Duration = Duration::from_millis(200);
 /// How long to wait for the end of a cancelled job.
@@ -619,6 +633,12 @@ pub enum JobType {
     Restart,
     /// Make the unit reload its configuration. Fails if the unit does not support it.
     Reload,
+}
+
+impl std::fmt::Display for JobType {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.method().trim_end_matches("Unit").to_lowercase())
+    }
 }
 
 impl JobType {

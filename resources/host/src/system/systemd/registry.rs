@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use mgmt_engine::resource::Signal;
 
-use crate::system::systemd::crashes::{CrashTracker, ServiceCrash};
-use crate::system::systemd::parts::{FailedPart, UnitParts};
-use crate::system::systemd::unit::{self, ActiveState, SystemdUnit, UnitStateDigest};
+use crate::system::systemd::followed::{FollowedService, FollowedUnits};
+use crate::system::systemd::runs::{LOOP_RUNS, RunEnd};
+use crate::system::systemd::unit::{self, SystemdUnit, UnitStateDigest};
 
 /// How many ended jobs are remembered during a call whose job is not known yet. A caller that misses one looks it up
 /// itself.
@@ -27,7 +27,11 @@ struct Inner {
     subscriptions: BTreeMap<u64, Subscription>,
     /// Subscriptions by a unit's path on the bus.
     by_path: BTreeMap<String, BTreeSet<u64>>,
-    parts: UnitParts,
+    followed: FollowedUnits,
+    /// Gets each crash of a followed service, with its `Result`.
+    crash_reports: Option<mpsc::Sender<(FollowedService, String)>>,
+    /// The number of [`UnitClaim`]s for each name.
+    claims: BTreeMap<String, usize>,
     /// Calls whose job is not known yet.
     calls: usize,
     /// Jobs that have ended during such a call, with their results, by path.
@@ -66,7 +70,6 @@ struct Subscription {
     will_read: bool,
     /// The last state that an event reported during such an operation.
     missed_state: Option<UnitStateDigest>,
-    crashes: CrashTracker,
 }
 
 /// The states in which a subscriber keeps a unit, each as one word: whether it runs, and whether it starts at boot. `None`
@@ -88,7 +91,7 @@ impl Drop for UnitSubscription {
     fn drop(&mut self) {
         let mut inner = self.registry.lock();
         let removed = inner.subscriptions.remove(&self.number);
-        inner.parts.forget(self.number);
+        inner.followed.forget(self.number);
         for path in removed.iter().flat_map(|removed| &removed.paths) {
             if let Some(numbers) = inner.by_path.get_mut(path) {
                 numbers.remove(&self.number);
@@ -108,6 +111,29 @@ impl UnitSubscription {
     #[must_use]
     pub fn subscriber(&self) -> SubscriberId {
         SubscriberId(self.number)
+    }
+}
+
+/// Says that a resource decides whether a unit runs, so that the unit's wrapper leaves it alone. Unlike a subscription,
+/// it exists before any resource is checked. Dropping it ends the claim.
+#[derive(Debug)]
+pub struct UnitClaim {
+    registry: Arc<UnitSubscriptions>,
+    unit: String,
+}
+
+impl PartialEq for UnitClaim {
+    fn eq(&self, other: &Self) -> bool {
+        self.unit == other.unit
+    }
+}
+
+impl Drop for UnitClaim {
+    fn drop(&mut self) {
+        let claims = &mut self.registry.lock().claims;
+        if let Some(others @ 1..) = claims.remove(&self.unit).map(|count| count - 1) {
+            claims.insert(self.unit.clone(), others);
+        }
     }
 }
 
@@ -185,7 +211,6 @@ impl UnitSubscriptions {
             mute_count: 0,
             will_read: false,
             missed_state: None,
-            crashes: CrashTracker::default(),
         };
         inner.subscriptions.insert(number, subscription);
         UnitSubscription { registry: Arc::clone(self), number }
@@ -243,24 +268,28 @@ impl UnitSubscriptions {
         })
     }
 
-    /// Notes the events of these units from now on. They raise no signal.
-    pub(super) fn follow_parts(&self, subscriber: SubscriberId, wrapper: &str, parts: &BTreeSet<String>) {
+    pub(super) fn claim(self: &Arc<Self>, unit: &str) -> UnitClaim {
+        *self.lock().claims.entry(unit.to_owned()).or_default() += 1;
+        UnitClaim { registry: Arc::clone(self), unit: unit.to_owned() }
+    }
+
+    pub(super) fn is_claimed(&self, unit: &str) -> bool {
+        self.lock().claims.contains_key(unit)
+    }
+
+    pub(super) fn with_followed<T>(&self, access: impl FnOnce(&mut FollowedUnits) -> T) -> T {
+        access(&mut self.lock().followed)
+    }
+
+    pub(super) fn follow(&self, subscriber: SubscriberId, service: FollowedService) {
         let mut inner = self.lock();
         if inner.subscriptions.contains_key(&subscriber.0) {
-            inner.parts.follow(subscriber.0, wrapper, parts);
+            inner.followed.record_of(&service.unit).followers.insert(subscriber.0, service);
         }
     }
 
-    pub(super) fn record_part(&self, name: &str, active: ActiveState) {
-        self.lock().parts.record_read(name, active);
-    }
-
-    /// Without those that a subscriber keeps running or stopped, and so reports itself.
-    pub(super) fn failed_parts(&self) -> BTreeSet<FailedPart> {
-        let inner = self.lock();
-        let kept = inner.subscriptions.values().filter_map(|subscription| subscription.kept.as_ref());
-        let is_kept = |name: &str| kept.clone().any(|(id, [state, _])| id == name && state.is_some());
-        inner.parts.failed().filter(|failed| !is_kept(&failed.part)).cloned().collect()
+    pub(super) fn report_crashes(&self, reports: mpsc::Sender<(FollowedService, String)>) {
+        self.lock().crash_reports = Some(reports);
     }
 
     pub(super) fn seen_unit(&self, subscriber: SubscriberId) -> Option<SystemdUnit> {
@@ -287,18 +316,12 @@ impl UnitSubscriptions {
     pub(super) fn mute(self: &Arc<Self>, subscriber: SubscriberId) -> EventMute {
         if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
             (subscription.mute_count, subscription.will_read) = (subscription.mute_count + 1, true);
-            subscription.crashes.record_change(Instant::now());
         }
         EventMute { registry: Arc::clone(self), subscriber }
     }
 
     /// Handles an event for the unit at this path. `now` is the new state, if the event reports it completely.
     pub(super) fn handle_change(&self, path: &str, state: Option<&UnitStateDigest>) {
-        if let Some(state) = state {
-            let mut inner = self.lock();
-            inner.parts.record_event(path, state.active);
-            inner.for_each_at(path, |subscription| subscription.crashes.record_state(state));
-        }
         self.raise_matching(path, |subscription| match state {
             Some(state) if subscription.mute_count > 0 => {
                 subscription.missed_state = Some(state.clone());
@@ -309,28 +332,31 @@ impl UnitSubscriptions {
         });
     }
 
-    /// Handles an event that reports the `Result` of the unit at this path.
-    pub(super) fn handle_result(&self, path: &str, result: &str) {
-        self.lock().for_each_at(path, |subscription| subscription.crashes.record_result(result));
-    }
-
-    /// See [`CrashTracker::record_start`].
-    pub(super) fn record_start(&self, subscriber: SubscriberId) {
-        if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
-            subscription.crashes.record_start();
+    /// Handles an event that reports the `Result` and `NRestarts` of the service at this path.
+    pub(super) fn handle_counters(&self, path: &str, result: &str, restarts: u32) {
+        if let Some(record) = self.lock().followed.0.get_mut(path) {
+            record.runs.record_counters(result, restarts);
         }
     }
 
-    /// See [`CrashTracker::record_stop`].
-    pub(super) fn record_stop(&self, subscriber: SubscriberId) {
-        if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
-            subscription.crashes.record_stop();
+    /// Adds an event to the runs of the service at this path, and raises the subscribers of its wrappers.
+    pub(super) fn record_run_state(&self, path: &str, state: &UnitStateDigest, stamp: u64) {
+        let now = Instant::now();
+        let mut inner = self.lock();
+        let Inner { followed, subscriptions, crash_reports, .. } = &mut *inner;
+        let Some(record) = followed.0.get_mut(path) else { return };
+        if let Some(RunEnd::Crash(result)) = record.runs.record_state(state, stamp, now)
+            && record.runs.recent_crashes(now) <= LOOP_RUNS
+            && let Some((reports, service)) = crash_reports.as_ref().zip(record.followers.values().next())
+        {
+            // The verdict does not depend on a report that finds the queue full.
+            drop(reports.try_send((service.clone(), result)));
         }
-    }
-
-    /// See [`CrashTracker::take_crash`].
-    pub(super) fn take_crashes(&self, changed_since: Instant) -> Vec<ServiceCrash> {
-        self.lock().subscriptions.values_mut().filter_map(|it| it.crashes.take_crash(&it.name, changed_since)).collect()
+        let wrappers = record.followers.iter().filter(|(_, service)| service.is_part);
+        let wrappers = wrappers.filter_map(|(number, _)| subscriptions.get(number)).filter(|it| it.mute_count == 0);
+        let signals: Vec<_> = wrappers.map(|subscription| subscription.signal.clone()).collect();
+        drop(inner);
+        Signal::raise_all(&signals);
     }
 
     /// The names under which the unit at this path is subscribed, unless a subscriber is changing the unit itself.
@@ -366,7 +392,6 @@ impl UnitSubscriptions {
 
     /// Raises all subscribers, because events were lost.
     pub(super) fn raise_all(&self) {
-        self.lock().subscriptions.values_mut().for_each(|subscription| subscription.crashes.record_gap());
         let signals: Vec<Signal> =
             self.lock().subscriptions.values().map(|subscription| subscription.signal.clone()).collect();
         Signal::raise_all(&signals);

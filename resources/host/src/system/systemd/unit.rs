@@ -1,6 +1,6 @@
 //! A unit's state, as reported by systemd.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -72,8 +72,8 @@ pub struct SystemdUnit {
     pub source_path: Option<PathBuf>,
     /// The sockets, timers and other units that start it.
     pub triggered_by: Vec<String>,
-    /// The units that it wants or requires, and that are `PartOf=` it.
-    pub parts: BTreeSet<String>,
+    /// The units that are `PartOf=` it, each with whether it wants or requires that unit.
+    pub parts: BTreeMap<String, bool>,
     /// The units whose stop also stops it (`PartOf=`).
     pub part_of: Vec<String>,
     /// When its present run began.
@@ -161,6 +161,13 @@ impl SystemdUnit {
         self.active == ActiveState::Activating && self.sub_state.starts_with("auto-restart") && self.job.is_none()
     }
 
+    /// When its present state began.
+    pub(super) fn state_began(&self) -> tokio::time::Instant {
+        let uptime = Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic));
+        let age = uptime.unwrap_or_default().saturating_sub(Duration::from_micros(self.state_stamp));
+        tokio::time::Instant::now() - age
+    }
+
     /// Whether both are the same state of the unit. The last run of an inactive unit does not count, because systemd may
     /// forget it at any time.
     pub(super) fn is_same_state(&self, other: &Self) -> bool {
@@ -182,8 +189,8 @@ impl SystemdUnit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct UnitStateDigest {
     pub(super) active: ActiveState,
-    sub_state: String,
-    invocation_id: String,
+    pub(super) sub_state: String,
+    pub(super) invocation_id: String,
     pub(super) job: Option<u32>,
 }
 
@@ -199,11 +206,6 @@ impl UnitStateDigest {
             ActiveState::Inactive => Self { active, sub_state: String::new(), invocation_id: String::new(), job },
             _ => Self { active, sub_state, invocation_id, job },
         }
-    }
-
-    /// The invocation ID of the run that has ended, if systemd is about to restart the service by itself.
-    pub(super) fn run_before_restart(&self) -> Option<&str> {
-        self.sub_state.starts_with("auto-restart").then_some(&self.invocation_id)
     }
 
     /// Reads the properties in an event. `None` if the event does not contain all of them.
@@ -308,9 +310,9 @@ fn parse_unmet(value: Option<&Variant<'_>>) -> Vec<String> {
     })
 }
 
-fn parse_parts(properties: &BTreeMap<String, Variant<'_>>) -> BTreeSet<String> {
+fn parse_parts(properties: &BTreeMap<String, Variant<'_>>) -> BTreeMap<String, bool> {
     let wanted = ["Wants", "Requires"].map(|key| parse_texts(properties.get(key))).concat();
-    parse_texts(properties.get("ConsistsOf")).into_iter().filter(|part| wanted.contains(part)).collect()
+    parse_texts(properties.get("ConsistsOf")).into_iter().map(|part| (part.clone(), wanted.contains(&part))).collect()
 }
 
 fn parse_texts(value: Option<&Variant<'_>>) -> Vec<String> {

@@ -8,7 +8,7 @@ use mgmt_engine::{Graph, Id};
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_site::assemble::{GraphExchange, UsedValues};
 
-use crate::deploy::host::state::VerificationBaseline;
+use crate::change::baseline::Baseline;
 use crate::plan::PlannedResult;
 use crate::prune::AccessChanges;
 use crate::service::index::HostIndex;
@@ -34,7 +34,7 @@ impl PlannedGraph<'_> {
         &self,
         results: &[PlannedResult],
         present: &BTreeMap<&Id, ResourceFacts>,
-        baseline: &VerificationBaseline,
+        baseline: &Baseline,
     ) -> HealthFacts {
         let Some(changed) = &self.changed else { return HealthFacts::default() };
         let mut incoming = vec![Vec::new(); results.len()];
@@ -56,7 +56,7 @@ impl PlannedGraph<'_> {
             let stays =
                 before.filter(|it| it.is_wrong() || results[number] == PlannedResult::Ok).and_then(|it| it.reason);
             let reason = deferral.map(|deferral| deferral.reason).filter(lasts).or(stays);
-            let role = match before.filter(|it| baseline.excuses(it)) {
+            let role = match before.filter(|it| baseline.excuse(it).is_some()) {
                 _ if changed.contains(id) => VerificationRole::New,
                 Some(_) => VerificationRole::Ignored,
                 None if notified.contains(&number) => VerificationRole::New,

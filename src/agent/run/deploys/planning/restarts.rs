@@ -7,23 +7,21 @@ use mgmt_resources::traits::Subject;
 use super::forecast::PlannedGraph;
 use crate::deploy::signed::manifest::ServiceRestart;
 use crate::plan::{PlanAnswer, PlannedResult, UNFINISHED_REFRESH};
-use crate::run::control_handler::AgentControlHandler;
+use crate::run::running_graph::RunningGraph;
 use crate::service::index::{HostIndex, IndexedResource};
 
-impl AgentControlHandler {
-    /// The resource that a rolling restart means. `None` if this host is not chosen, or does not manage the service.
-    pub(in crate::run::deploys) fn restarted_service<'i>(
-        &self,
-        restart: &ServiceRestart,
-        index: &'i HostIndex,
-    ) -> Option<&'i IndexedResource> {
-        if !restart.hosts.matches(&self.hostname, &self.options().site.facts.labels) {
-            return None;
-        }
-        let unit = unit_name(&restart.service).ok().map(|unit| exclusive_name(&unit, false));
-        let mut services = index.resources.iter().filter(|it| it.traits.subject == Subject::Unit);
-        services.find(|it| *it.id.0.name == *restart.service || it.object.as_deref() == unit.as_deref())
+/// The resource that a rolling restart means. `None` if this host is not chosen, or does not manage the service.
+pub(in crate::run::deploys) fn restarted_service<'i>(
+    running: &RunningGraph,
+    restart: &ServiceRestart,
+    index: &'i HostIndex,
+) -> Option<&'i IndexedResource> {
+    if !restart.hosts.matches(&running.hostname, &running.options().site.facts.labels) {
+        return None;
     }
+    let unit = unit_name(&restart.service).ok().map(|unit| exclusive_name(&unit, false));
+    let mut services = index.resources.iter().filter(|it| it.traits.subject == Subject::Unit);
+    services.find(|it| *it.id.0.name == *restart.service || it.object.as_deref() == unit.as_deref())
 }
 
 impl PlannedGraph<'_> {

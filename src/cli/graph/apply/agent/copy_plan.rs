@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use mgmt_agent::change::effects::PlannedEffects;
+use mgmt_agent::change::risks::PlanRisks;
 use mgmt_agent::handover::CopyDestination;
 use mgmt_agent::plan::{PlanAnswer, PlannedResult};
-use mgmt_agent::prune::{AccessReview, Occasion, PruneOptions, RemnantList};
+use mgmt_agent::prune::{Occasion, PruneOptions, RemnantList};
 use mgmt_agent::restored_access::rollback_warning;
 use mgmt_agent::service::index::StoredId;
 use mgmt_base::failure::{Failure, print_message};
@@ -31,8 +31,7 @@ pub(super) struct CopyPlan {
     pub(super) record: serde_json::Value,
     pub(super) has_changes: bool,
     pub(super) remnants: RemnantList,
-    pub(super) access: AccessReview,
-    pub(super) effects: PlannedEffects,
+    pub(super) risks: PlanRisks,
     pub(super) corrected: BTreeSet<StoredId>,
     pub(super) site: SiteReview,
 }
@@ -96,7 +95,7 @@ impl CopyPlan {
         let review = review_site(handover, destination);
         plan.plan.warnings.extend(review.warnings.iter().cloned());
         if handover.restores.is_some() {
-            plan.plan.warnings.extend(rollback_warning(&plan.access.effects.gains()));
+            plan.plan.warnings.extend(rollback_warning(&plan.risks.access.effects.gains()));
         }
         let mut text = Vec::new();
         let summary = plan::print(&mut text, &plan, &args, style).map_err(|error| Failure::output(&error))?;
@@ -106,8 +105,7 @@ impl CopyPlan {
             record: with_replaced_text(plan.to_json(), &copy, &site),
             has_changes: plan.plan.results.iter().any(|result| result.answer() != PlanAnswer::Ok),
             remnants: plan.remnants,
-            access: plan.access,
-            effects: plan.effects,
+            risks: plan.risks,
             corrected: plan.corrected,
             site: review,
         })

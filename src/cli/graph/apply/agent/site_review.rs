@@ -1,6 +1,6 @@
 //! Finds out where a site comes from, and whether applying it would lose somebody's work.
 
-use mgmt_agent::deploy::files::git::GitCheckout;
+use mgmt_agent::git_checkout::GitCheckout;
 use mgmt_agent::handover::terms::SiteSource;
 use mgmt_agent::handover::{CopyDestination, have_same_contents};
 use mgmt_base::diagnostic::Printable;

@@ -11,7 +11,6 @@ use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::service::selector::ResourceSelector;
 
-/// The result of pausing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PausesBegun {

@@ -48,7 +48,6 @@ use crate::content_hash::ContentHash;
 pub use crate::change::notes::{LoginState, Unverified, VerificationNotes, VerificationWait};
 pub use sentences::RollbackReason;
 
-/// The state of a rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutState {
@@ -332,12 +331,10 @@ impl StoredHost {
     }
 }
 
-/// The records of one site.
 #[derive(Clone, Copy)]
 pub struct SiteRecords<'k> {
     /// The state of the store.
     pub keyspace: &'k Keyspace,
-    /// The site's ID.
     pub site: ContentHash,
 }
 
@@ -357,7 +354,6 @@ pub fn put_record(site: ContentHash, name: &str, record: &impl Serialize) -> Txn
     TxnOp::Put { key: site_key(site, name), value: encode_record(record).into(), lease: None }
 }
 
-/// The IDs of all sites.
 pub fn all_sites(keyspace: &Keyspace) -> BTreeSet<ContentHash> {
     let (mut sites, mut start) = (BTreeSet::new(), Space::Deploys.prefix().to_owned());
     // `0` is the character after `/`.
@@ -378,7 +374,6 @@ pub fn token_labels(keyspace: &Keyspace, host: &str) -> HostLabels {
 }
 
 impl<'k> SiteRecords<'k> {
-    /// The value of a record.
     pub fn value(self, name: &str) -> Option<&'k [u8]> {
         Some(&self.keyspace.get(site_key(self.site, name).as_str())?.value)
     }
@@ -415,7 +410,6 @@ impl<'k> SiteRecords<'k> {
         self.get("turn").unwrap_or_default()
     }
 
-    /// The text of a manifest.
     pub fn manifest_text(self, number: u64) -> Option<SignedText> {
         self.get(&format!("m/{number}"))
     }

@@ -111,10 +111,8 @@ struct WrittenCache {
     length_max: u64,
 }
 
-/// The contents of the cache.
 #[derive(Debug, Clone, Default)]
 pub struct CachedExports {
-    /// The exports.
     pub known: KnownExports,
     /// When the cache was written; `None` if there is none.
     pub written_at: Option<SystemTime>,

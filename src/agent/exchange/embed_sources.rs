@@ -35,7 +35,6 @@ impl std::fmt::Display for ExportFailure {
     }
 }
 
-/// Encodes all exports.
 pub fn encode_exports(host: &HostName, exported: &[ExportedResource]) -> EncodedExports {
     let mut exports = HostExports::new(host.clone());
     let mut failures = Vec::new();

@@ -60,7 +60,6 @@ pub struct ExchangeStatus {
 pub struct VersionedExports {
     /// 0 for the exports from the cache. Grows with each change.
     pub version: u64,
-    /// The exports.
     pub known: Arc<KnownExports>,
 }
 
@@ -173,7 +172,6 @@ impl ExchangeState {
         self.wait_until(|data| data.requests.version != version).await;
     }
 
-    /// The current status.
     #[must_use]
     pub fn status(&self) -> ExchangeStatus {
         self.0.borrow().status.clone()

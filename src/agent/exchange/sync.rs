@@ -31,11 +31,9 @@ pub struct ExchangeSync<P, C> {
     pub state: ExchangeState,
     /// The cache for known exports.
     pub cache: Arc<C>,
-    /// The client of the store.
     pub client: ReplicatedStoreClient<P>,
     /// This host's replica of the store.
     pub store: Arc<StoreHandle>,
-    /// The mesh.
     pub mesh: ClusterId,
     /// This host.
     pub host: HostName,

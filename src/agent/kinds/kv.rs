@@ -215,7 +215,6 @@ impl Resource for KvResource {
     }
 }
 
-/// Why a write failed.
 enum WriteFailure {
     Call(StoreCallError),
     Fault(Fault),

@@ -17,7 +17,6 @@ use super::files::PlannedFile;
 pub enum PlannedResult {
     /// Already in the desired state.
     Ok,
-    /// Would be changed.
     WouldChange {
         /// The difference to the desired state.
         drift: String,
@@ -33,11 +32,7 @@ pub enum PlannedResult {
         notifies: bool,
     },
     /// Cannot be predicted.
-    Unknown {
-        /// The reason.
-        reason: String,
-    },
-    /// Would fail.
+    Unknown { reason: String },
     WouldFail {
         /// The error.
         fault: String,

@@ -29,13 +29,11 @@ pub enum CompileFailure {
 /// Source code, and the place of its catalog.
 #[derive(Debug, Clone)]
 pub struct CodeCompiler {
-    /// The code.
     pub code: SourceCode,
     /// The last good catalog. Only its owner can read it, because modules mark few of their secrets.
     pub file: PathBuf,
     /// How the catalog is read.
     pub options: AssembleOptions,
-    /// The kinds of resources.
     pub kinds: &'static [&'static KindInfo],
 }
 

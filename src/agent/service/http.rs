@@ -29,21 +29,16 @@ pub struct HttpRequest {
     pub host: Option<String>,
 }
 
-/// An answer.
 #[derive(Debug)]
 pub struct HttpAnswer {
-    /// The code.
     pub status: StatusCode,
-    /// The media type.
     pub content_type: &'static str,
     /// The directives by which the Content-Security-Policy allows anything.
     pub allows: String,
-    /// The body.
     pub body: String,
 }
 
 impl HttpAnswer {
-    /// A success.
     pub const fn success(content_type: &'static str, body: String) -> Self {
         Self { status: StatusCode::OK, content_type, allows: String::new(), body }
     }

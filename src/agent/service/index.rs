@@ -175,7 +175,6 @@ impl HostIndex {
         Self { resources, exports, inputs, ..Self::default() }
     }
 
-    /// The resource with this id.
     pub fn get(&self, id: &Id) -> Option<&IndexedResource> {
         let numbers =
             self.numbers.get_or_init(|| self.resources.iter().map(|resource| resource.id.0.clone()).zip(0..).collect());

@@ -16,7 +16,6 @@ pub struct RetentionLimits {
     /// For earlier versions of files.
     #[serde(with = "UndoKeys")]
     pub undo: UndoLimits,
-    /// For the history.
     pub history: HistoryLimits,
 }
 

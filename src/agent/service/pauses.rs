@@ -27,7 +27,6 @@ const PAUSES_MAX: usize = 1000;
 /// Files that hold room for the pauses of a time when the disk is full, and their size: about 50 pauses.
 const SPARE_NAMES: [&str; 2] = [".pauses.spare1", ".pauses.spare2"];
 const SPARE_BYTES: usize = 16 << 10;
-/// The longest pause.
 pub const PAUSE_TIME_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// A moment on both clocks of the machine.
@@ -65,7 +64,6 @@ impl BootMoment {
     }
 }
 
-/// One pause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPause {
     /// The choice of the operator.

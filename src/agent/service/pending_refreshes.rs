@@ -48,7 +48,6 @@ impl RefreshOwner {
     }
 }
 
-/// A stored refresh.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StoredRefresh {
     id: Id,

@@ -44,7 +44,6 @@ impl InstalledProgram {
         named.map_or_else(std::env::current_exe, Ok).map(Self)
     }
 
-    /// The path.
     pub fn path(&self) -> &Path {
         &self.0
     }

@@ -49,7 +49,6 @@ pub struct AgentSettings {
     pub obey: Option<ObeyedSite>,
     /// Check only, and repair nothing.
     pub noop: bool,
-    /// The keys below `mesh`.
     pub mesh: MeshKeys,
     /// How Puppet code is read.
     #[serde(default)]
@@ -67,7 +66,6 @@ pub struct AgentSettings {
     pub undo: UndoLimits,
     /// How much history is kept.
     pub history: HistoryLimits,
-    /// The keys below `metrics`.
     pub metrics: MetricsKeys,
     /// The keys below `etcd`.
     #[serde(default)]
@@ -116,7 +114,6 @@ pub struct MeshKeys {
     pub no_network: bool,
 }
 
-/// The settings of the metrics.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricsKeys {
     /// Where they are served by HTTP. Without it, no port is opened.

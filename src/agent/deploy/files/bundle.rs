@@ -18,22 +18,18 @@ pub const BUNDLE_PATH_BYTES_MAX: usize = 1024;
 /// See [`BUNDLE_PATH_BYTES_MAX`].
 pub const BUNDLE_DEPTH_MAX: usize = 64;
 
-/// One entry of a version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum BundleEntry {
-    /// A file.
     File {
         /// The hash of its content.
         hash: ContentHash,
-        /// Its size.
         size: u64,
         /// Whether its mode is 0755 instead of 0644.
         executable: bool,
     },
     /// A symbolic link with a relative target.
     Link(String),
-    /// A directory.
     Directory,
 }
 

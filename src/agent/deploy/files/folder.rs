@@ -26,7 +26,6 @@ use super::bundle::{
 pub struct SiteFolder {
     /// The id of its list.
     pub id: BundleId,
-    /// The list.
     pub list: BundleList,
     /// The list and all files, by hash.
     pub contents: BTreeMap<ContentHash, Vec<u8>>,

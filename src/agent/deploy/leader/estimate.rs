@@ -16,7 +16,6 @@ const VERIFICATION_OVERHEAD: Duration = Duration::from_secs(2);
 pub struct RolloutTime {
     /// The time since the version was signed.
     pub elapsed: Duration,
-    /// The number of soaks.
     pub soaks: u32,
     /// How many of them are shortened.
     pub later_soaks: u32,

@@ -31,13 +31,10 @@ const PERMITS_MAX: usize = 200;
 /// What the leader knows of a host that obeys the site.
 #[derive(Debug, Clone)]
 pub struct RolloutHost {
-    /// Its name.
     pub name: String,
-    /// Whether it is a master.
     pub is_master: bool,
     /// How long it has been silent.
     pub silent: Duration,
-    /// Its report.
     pub report: HostReport,
     pub service: HostService,
     /// Its permit for this version, and for how long this leader has known it.

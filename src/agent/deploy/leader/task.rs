@@ -30,7 +30,6 @@ const REST_FACTOR: u32 = 4;
 pub struct HostPresence {
     /// How long each has been silent. A host that has announced its stop is missing.
     pub silent: BTreeMap<String, Duration>,
-    /// The masters.
     pub masters: BTreeSet<String>,
 }
 

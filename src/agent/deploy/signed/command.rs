@@ -19,13 +19,11 @@ pub const REMOTE_PAUSE_MS_MAX: u64 = 24 * 3_600_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OperatorCommand {
-    /// The id of the site.
     pub site: ContentHash,
     /// When it was signed, in milliseconds since 1970.
     pub time_ms: u64,
     /// The hosts that it is for.
     pub hosts: HostSelector,
-    /// The requested action.
     pub action: OperatorAction,
 }
 

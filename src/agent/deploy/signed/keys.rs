@@ -42,7 +42,6 @@ impl KeyRight {
     }
 }
 
-/// One key of a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListedKey {
@@ -66,7 +65,6 @@ pub struct KeyList {
     pub previous: Option<ContentHash>,
     /// When it ends, in seconds since 1970.
     pub ends: u64,
-    /// The keys.
     pub keys: Vec<ListedKey>,
     /// How many keys must sign a list or a version.
     pub need: usize,

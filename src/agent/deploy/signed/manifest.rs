@@ -65,7 +65,6 @@ pub struct LimitedCheck {
 /// What to do about a check that fails before the change.
 pub const BLOCKING_CHECK_REMEDY: &str = "fix the cause, set `before: false` on the check, or deploy with --no-checks";
 
-/// When checks run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckTime {
     /// Before the host takes the version.
@@ -90,12 +89,10 @@ impl Default for DeployPolicy {
 }
 
 impl DeployPolicy {
-    /// See [`DeployPolicy::soak_ms`].
     pub const fn soak(&self) -> Duration {
         Duration::from_millis(self.soak_ms)
     }
 
-    /// See [`DeployPolicy::limit_ms`].
     pub const fn limit(&self) -> Duration {
         Duration::from_millis(self.limit_ms)
     }
@@ -133,7 +130,6 @@ impl DeployPolicy {
 pub struct VersionRank {
     /// The version of the list of keys.
     pub keys: u32,
-    /// The number of the version.
     pub number: u64,
 }
 
@@ -177,11 +173,9 @@ pub struct ServiceRestart {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeployManifest {
-    /// The id of the site.
     pub site: ContentHash,
     /// The version of the list of keys that signs it.
     pub keys: u32,
-    /// Its number.
     pub number: u64,
     /// The number of the last version that its author knew of; 0 if there was none.
     pub previous: u64,
@@ -195,7 +189,6 @@ pub struct DeployManifest {
     pub dirty: bool,
     /// The oldest version of mgmt that may take it.
     pub agent: [u64; 3],
-    /// Its files.
     pub files: BundleId,
     /// The host that takes it first.
     #[serde(rename = "first")]

@@ -47,12 +47,10 @@ impl SiteTrust {
         Ok(Self { site, list: next })
     }
 
-    /// The id of the site.
     pub const fn site(&self) -> ContentHash {
         self.site
     }
 
-    /// The list.
     pub const fn list(&self) -> &Signed<KeyList> {
         &self.list
     }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use mgmt_engine::resource::{ContentChange, Drift, Fault, PlannedEffect};
 use mgmt_store::ValueBytes;
 
-/// Characters of a value that are shown.
 const SHOWN_CHARS: usize = 60;
 
 /// The stored value and the desired one.

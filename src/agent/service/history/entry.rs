@@ -175,7 +175,6 @@ impl fmt::Display for HistoryEntry {
 pub struct HistoryHead {
     /// The number.
     pub seq: u64,
-    /// The hash.
     pub hash: String,
 }
 

@@ -23,7 +23,6 @@ const HISTORY_LINE_BYTES_MAX: u64 = 256 << 10;
 /// Each file gets this part of the size and of the days.
 const HISTORY_PARTS: u64 = 8;
 
-/// The limits of the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryLimits {
     /// Bytes of all files.

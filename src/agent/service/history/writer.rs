@@ -84,7 +84,6 @@ impl HistoryWriter {
         }
     }
 
-    /// Sets the limits.
     pub fn set_limits(&self, limits: HistoryLimits) {
         self.queue().limits = limits;
     }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::Clock;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::entry::HistoryEntry;
@@ -60,20 +61,15 @@ impl HistoryWriter {
         Ok(writer)
     }
 
-    fn queue(&self) -> MutexGuard<'_, HistoryQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wait_until(&self, timeout: Duration, condition: impl Fn(&HistoryQueue) -> bool) -> MutexGuard<'_, HistoryQueue> {
-        self.changed
-            .wait_timeout_while(self.queue(), timeout, |queue| !condition(queue))
-            .unwrap_or_else(PoisonError::into_inner)
-            .0
+        let mut queue = self.queue.lock();
+        self.changed.wait_while_for(&mut queue, |queue| !condition(queue), timeout);
+        queue
     }
 
     /// Adds a line. Never waits for the disk.
     pub fn push(&self, entry: HistoryEntry) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if queue.entries.len() < QUEUED_ENTRIES_MAX {
             queue.entries.push(entry)
         } else {
@@ -85,17 +81,17 @@ impl HistoryWriter {
     }
 
     pub fn set_limits(&self, limits: HistoryLimits) {
-        self.queue().limits = limits;
+        self.queue.lock().limits = limits;
     }
 
     /// The number of lines that were lost.
     pub fn missed(&self) -> u64 {
-        self.queue().missed
+        self.queue.lock().missed
     }
 
     /// Writes and syncs the rest, and ends the thread.
     pub fn close(&self) {
-        self.queue().is_closing = true;
+        self.queue.lock().is_closing = true;
         self.changed.notify_all();
         if !self.wait_until(CLOSE_TIMEOUT, |queue| queue.is_closed).is_closed {
             tracing::warn!("cannot write the last history entries: the disk is not responding");
@@ -134,8 +130,9 @@ impl HistoryThread {
                 tracing::warn!("cannot write the history in {}: {error}; repairs continue", self.files.0.display());
             }
             if is_last {
-                self.writer.queue().is_closed = true;
-                return self.writer.changed.notify_all();
+                self.writer.queue.lock().is_closed = true;
+                self.writer.changed.notify_all();
+                return;
             }
             if self.is_failing {
                 self.sync_due.get_or_insert(Instant::now() + SYNC_INTERVAL);
@@ -151,7 +148,7 @@ impl HistoryThread {
             entries.push(HistoryEntry { missed: Some(missed), ..HistoryEntry::note("missed", text) });
         }
         if !entries.is_empty() {
-            self.files.append(entries).inspect_err(|_| self.writer.queue().missed += count)?;
+            self.files.append(entries).inspect_err(|_| self.writer.queue.lock().missed += count)?;
             self.noted_missed += missed;
             self.sync_due.get_or_insert(Instant::now() + SYNC_INTERVAL);
         }
@@ -172,7 +169,7 @@ impl HistoryThread {
         if logs_head {
             tracing::info!("history head {head}");
         }
-        let limits = self.writer.queue().limits;
+        let limits = self.writer.queue.lock().limits;
         self.files.rotate(limits, Clock::wall())
     }
 }

@@ -122,40 +122,19 @@ impl Hold {
     }
 
     pub fn record(&self, host: &str) -> HoldRecord {
-        let digest = |whole| format!("{:.24}", ContentHash::of(to_json((host, whole)).to_string()));
-        match self {
-            Self::Change(held) => HoldRecord {
-                resource: self.resource(),
-                reason: held.reason(),
-                items: held.items.iter().cloned().collect(),
-                more_items: 0,
-                digest: Some(digest(to_json((&held.resource, held.reason(), &held.items)))),
-            },
-            Self::Unfinished(failure) => HoldRecord {
-                resource: self.resource(),
-                reason: format!("failed: {}", failure.fault),
-                digest: Some(digest(to_json(failure))),
-                ..HoldRecord::default()
-            },
-            Self::DataLoss(record) => HoldRecord {
-                resource: self.resource(),
-                reason: record.loss().unwrap_or_default(),
-                digest: Some(digest(to_json(record))),
-                ..HoldRecord::default()
-            },
-            Self::FailedJob(job) => HoldRecord {
-                resource: self.resource(),
-                reason: job.description(),
-                digest: Some(digest(to_json((&job.unit, &job.outcome)))),
-                ..HoldRecord::default()
-            },
-            Self::RestoredAccess { account, rights } => HoldRecord {
-                resource: self.resource(),
-                reason: format!("regained revoked access in a rollback: {}", describe(account, rights)),
-                digest: Some(digest(to_json((account, rights)))),
-                ..HoldRecord::default()
-            },
-        }
+        let (reason, whole) = match self {
+            Self::Change(held) => (held.reason(), to_json((&held.resource, held.reason(), &held.items))),
+            Self::Unfinished(failure) => (format!("failed: {}", failure.fault), to_json(failure)),
+            Self::DataLoss(record) => (record.loss().unwrap_or_default(), to_json(record)),
+            Self::FailedJob(job) => (job.description(), to_json((&job.unit, &job.outcome))),
+            Self::RestoredAccess { account, rights } => {
+                let reason = format!("regained revoked access in a rollback: {}", describe(account, rights));
+                (reason, to_json((account, rights)))
+            }
+        };
+        let items = if let Self::Change(held) = self { held.items.iter().cloned().collect() } else { Vec::new() };
+        let digest = format!("{:.24}", ContentHash::of(to_json((host, whole)).to_string()));
+        HoldRecord { resource: self.resource(), reason, items, more_items: 0, digest: Some(digest) }
     }
 
     /// Stores the confirmation. It takes effect when the agent reads it.

@@ -331,12 +331,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         let message = "needs `mapped: true` and a value, and cannot be combined with skiplessthan";
         problems.push(ParamProblem::new("while_healthy", message));
     }
-    let field = "key";
     let target = if mapped {
-        parse_map_name(&name).map_err(|why| problems.push(ParamProblem::new(field, why))).ok()
+        parse_map_name(&name).map_err(|why| problems.push(ParamProblem::new("key", why))).ok()
     } else {
         let key = Key::parse(&format!("{}{name}", Space::Keys.prefix()));
-        key.map(KvTarget::Key).map_err(|error| problems.push(ParamProblem::new(field, error.to_string()))).ok()
+        key.map(KvTarget::Key).map_err(|error| problems.push(ParamProblem::new("key", error.to_string()))).ok()
     };
     if let Some(value) = value.as_ref().filter(|value| value.len() > VALUE_BYTES_MAX) {
         problems.push(ParamProblem::new("value", format!("has {} bytes; the limit is {VALUE_BYTES_MAX}", value.len())));

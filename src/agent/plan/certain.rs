@@ -213,16 +213,10 @@ fn check_context(
     let earlier =
         combine_changes(&graph.vertices()[number].id, Vec::new(), incoming.iter().map(|(from, _)| &changes[*from]));
     CheckContext {
-        cause: Cause::First,
         refresh_pending: incoming.iter().any(|(from, notify)| *notify && would_notify(*from)),
         purpose: if guards { Purpose::Plan } else { Purpose::PlanWithoutGuards },
         planned_effects: earlier.map_or_else(PlannedEffects::none, |changes| PlannedEffects::new((*changes).clone())),
-        plan_start: None,
-        event_age: None,
-        watch_epoch: None,
-        is_unfinished: false,
-        has_failed: false,
-        has_restore_point: false,
+        ..CheckContext::for_cause(Cause::First)
     }
 }
 

@@ -70,10 +70,6 @@ impl PlanEntry {
         Self::new(resource, PlanMark::Failure, format!("would fail: {fault}"))
     }
 
-    fn held(resource: String, reason: &str) -> Self {
-        Self::new(resource, PlanMark::Failure, format!("needs confirmation: {reason}"))
-    }
-
     fn of_result(
         vertex: &Vertex,
         result: &PlannedResult,
@@ -92,7 +88,7 @@ impl PlanEntry {
                 entry
             }
             (PlannedResult::Deferred(deferral), _) if deferral.reason == Reason::Removals => {
-                Self::held(resource, &deferral.to_string())
+                Self::new(resource, PlanMark::Failure, format!("needs confirmation: {deferral}"))
             }
             (_, PlanAnswer::Ok) => {
                 Self::new(resource, PlanMark::Unknown, format!("not checked, because {}", result.text()))

@@ -48,7 +48,7 @@ pub(super) fn exact_name(remnant: &Remnant) -> String {
     quoted_if_needed(&name).to_string()
 }
 
-fn stored_reason(remnant: &Remnant) -> Option<ConfirmationReason> {
+pub(super) fn stored_reason(remnant: &Remnant) -> Option<ConfirmationReason> {
     remnant.entry.departure(remnant.graph)?.confirmation_reason
 }
 

@@ -21,7 +21,7 @@ use mgmt_resources::remnants::access::{grants_access, primary_sudo_group};
 use mgmt_resources::remnants::{line_number, process_count};
 use serde::{Deserialize, Serialize};
 
-use super::advice::{Advisor, exact_name};
+use super::advice::{Advisor, exact_name, stored_reason};
 use super::decide::{GapCause, KeepReason, PackageOwner, Postponement, Remnant, SearchGap, Verdict};
 use super::host_view::is_public_now;
 use super::ledger::{ConfirmationReason, Entry, GraphNumber, Origin};
@@ -143,9 +143,8 @@ fn risks(remnant: &Remnant) -> Vec<String> {
     let origin =
         (is_found && (object.path().is_some() || object.rule == PruneRule::IfCreated)).then(|| origin_text(object));
     let owner = object.path().and_then(|_| owner_text(&remnant.owner));
-    let confirmation_reason = remnant.entry.departure(remnant.graph).and_then(|it| it.confirmation_reason);
-    let lockout =
-        confirmation_reason.filter(|it| matches!(it, ConfirmationReason::OwnAccess | ConfirmationReason::LastAccess));
+    let lockout = stored_reason(remnant)
+        .filter(|it| matches!(it, ConfirmationReason::OwnAccess | ConfirmationReason::LastAccess));
     let lockout = lockout.map(|it| confirmation_text(it, remnant).to_owned());
     [origin.map(str::to_owned), owner, lockout].into_iter().flatten().collect()
 }
@@ -256,8 +255,7 @@ fn state_and_text(
     grants_access: bool,
     advisor: &Advisor<'_>,
 ) -> Option<(RemnantState, Explanation)> {
-    let (Remnant { graph, entry, verdict, .. }, host) = (remnant, advisor.host);
-    let stored_reason = entry.departure(*graph).and_then(|it| it.confirmation_reason);
+    let (Remnant { entry, verdict, .. }, host) = (remnant, advisor.host);
     let time = |due_ms: &u64| time_after(Duration::from_millis(due_ms.saturating_sub(unix_ms())));
     Some(match verdict {
         Verdict::Silent => return None,
@@ -314,7 +312,7 @@ fn state_and_text(
         Verdict::Keep(why) => {
             let is_needed_login = entry.object.evidence.account().is_some()
                 && matches!(why, KeepReason::Needed(_))
-                && stored_reason.is_none();
+                && stored_reason(remnant).is_none();
             let state = state_text(why, entry, grants_access, host);
             let reason = keep_text(why, remnant, grants_access, advisor);
             let explanation = Explanation { text: format!("{state}: {}", reason.text), ..reason };

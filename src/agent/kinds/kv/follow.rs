@@ -37,7 +37,7 @@ const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why the last write failed, if waiting can help.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct WriteObstacle(watch::Sender<Option<ObstacleKind>>);
 
 /// An obstacle that may go away.
@@ -47,12 +47,6 @@ pub(super) enum ObstacleKind {
     NoQuorum,
     /// No rule allowed the write at this revision.
     NoRule(Revision),
-}
-
-impl Default for WriteObstacle {
-    fn default() -> Self {
-        Self(watch::Sender::new(None))
-    }
 }
 
 impl WriteObstacle {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_host::HostServices;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A host whose entry disappeared within this time is probably being drained too.
@@ -58,12 +58,8 @@ impl WithheldEntries {
         host.extensions.get::<Self>().cloned().unwrap_or_default()
     }
 
-    fn state(&self) -> MutexGuard<'_, Withheld> {
-        self.0.lock()
-    }
-
     pub(super) fn get(&self, map: &str) -> Option<Withdrawal> {
-        let state = self.state();
+        let state = self.0.lock();
         state
             .maps
             .get(map)
@@ -72,29 +68,29 @@ impl WithheldEntries {
     }
 
     pub(crate) fn record_peer(&self, map: &str) {
-        self.state().peers_seen.insert(map.into(), Instant::now());
+        self.0.lock().peers_seen.insert(map.into(), Instant::now());
     }
 
     pub(crate) fn had_peer_recently(&self, map: &str) -> bool {
-        self.state().peers_seen.get(map).is_some_and(|seen| seen.elapsed() < RECENT_PEER_TIME)
+        self.0.lock().peers_seen.get(map).is_some_and(|seen| seen.elapsed() < RECENT_PEER_TIME)
     }
 
     pub(crate) fn record_undrained_restart(&self, map: &str) {
-        self.state().undrained_restarts.insert(map.into(), Instant::now());
+        self.0.lock().undrained_restarts.insert(map.into(), Instant::now());
     }
 
     /// Whether the entry stays although its `wait` is not met. Withdrawing it would change the collected values again,
     /// and so restart the service on all peers.
     pub(crate) fn is_restarting_undrained(&self, map: &str) -> bool {
-        self.state().undrained_restarts.get(map).is_some_and(|start| start.elapsed() < UNDRAINED_RESTART_TIME)
+        self.0.lock().undrained_restarts.get(map).is_some_and(|start| start.elapsed() < UNDRAINED_RESTART_TIME)
     }
 
     pub(crate) fn begin_drain(&self, map: &str) {
-        self.state().drained.push(map.into());
+        self.0.lock().drained.push(map.into());
     }
 
     pub(crate) fn end_drain(&self, map: &str) {
-        let drained = &mut self.state().drained;
+        let drained = &mut self.0.lock().drained;
         if let Some(position) = drained.iter().position(|it| **it == *map) {
             drained.swap_remove(position);
         }
@@ -102,14 +98,14 @@ impl WithheldEntries {
 
     /// Returns the maps that were withheld before.
     pub(crate) fn replace(&self, maps: BTreeMap<Box<str>, Withdrawal>) -> BTreeMap<Box<str>, Withdrawal> {
-        std::mem::replace(&mut self.state().maps, maps)
+        std::mem::replace(&mut self.0.lock().maps, maps)
     }
 
     pub(crate) fn is_rebooting(&self) -> bool {
-        self.state().is_rebooting
+        self.0.lock().is_rebooting
     }
 
     pub(crate) fn set_rebooting(&self, is_rebooting: bool) {
-        self.state().is_rebooting = is_rebooting;
+        self.0.lock().is_rebooting = is_rebooting;
     }
 }

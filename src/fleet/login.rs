@@ -358,9 +358,8 @@ impl Drop for Login {
 /// Collects standard error, and answers the first prompt of sudo. A second try could lock the account.
 fn follow_messages(mut errors: ChildStderr, shared: &Mutex<Messages>, mut input: UnixStream, password: &SudoPassword) {
     let (mut buffer, mut has_answered) = ([0; 4096], false);
-    let lock = || shared.lock();
     while let Ok(count @ 1..) = errors.read(&mut buffer) {
-        let mut messages = lock();
+        let mut messages = shared.lock();
         let surplus = messages.text.len().saturating_sub(MESSAGE_BYTES_MAX);
         messages.text.drain(..surplus);
         messages.text.extend(&buffer[..count]);
@@ -377,7 +376,7 @@ fn follow_messages(mut errors: ChildStderr, shared: &Mutex<Messages>, mut input:
             input.write_all(format!("{password}\n").as_bytes()).map_err(|error| error.to_string())
         });
         if let Err(why) = sent {
-            lock().refusal = Some(why);
+            shared.lock().refusal = Some(why);
             // The reader notices the end, and reports the reason.
             return drop(input.shutdown(std::net::Shutdown::Both));
         }

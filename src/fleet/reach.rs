@@ -20,7 +20,7 @@ use memory::KnownMesh;
 
 pub use agent::{AgentReach, Subject};
 pub use relayed::{RelayRequest, RelayedAgent};
-pub(crate) use relayed::{RelayRoute, decode_reply};
+pub(crate) use relayed::{RelayRoute, decode_reply, unknown_form};
 
 impl ReachArgs {
     pub fn reach(&self) -> Result<AgentReach, Failure> {

@@ -141,7 +141,8 @@ impl RemoteHosts {
         let mut answers = BTreeMap::new();
         let ending = match (&self.route, question) {
             (Route::Socket(link, name), FleetQuestion::Act { action, .. }) => {
-                ask_socket(link, action).map(|answer| answers.extend([(name.clone(), answer)]))
+                let answer = link.call(&OperatorRequest::Act(action.clone())).map(FleetAnswer::Answer);
+                answer.map(|answer| answers.extend([(name.clone(), answer)]))
             }
             (route, _) => ask_hosts(route.link(), question, hosts, self.wait, |round| {
                 answers.extend(round);
@@ -175,10 +176,6 @@ impl Route {
             Self::Unsigned(link) | Self::Socket(link, _) => link,
         }
     }
-}
-
-fn ask_socket(link: &AgentLink, action: &HostAction) -> Result<FleetAnswer, Failure> {
-    link.call(&OperatorRequest::Act(action.clone())).map(FleetAnswer::Answer)
 }
 
 /// The answer, or the setback that it is.

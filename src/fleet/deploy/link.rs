@@ -8,7 +8,7 @@ use mgmt_base::json::to_json;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::reach::AgentReach;
+use crate::reach::{AgentReach, unknown_form};
 
 /// Sends requests that have a single answer. After a failure, the next request connects again.
 pub struct AgentLink(pub AgentReach);
@@ -19,10 +19,8 @@ impl AgentLink {
     }
 
     pub fn call<T: DeserializeOwned>(&self, request: &OperatorRequest) -> Result<T, Failure> {
-        let unreadable =
-            |_| Failure::new(Exit::Outdated, "cannot parse the agent's response: check that the mgmt versions match");
         let answer = self.request(&ControlRequest::Fleet { question: to_json(request) });
-        match answer.and_then(|answer| serde_json::from_value(answer).map_err(unreadable)) {
+        match answer.and_then(|answer| serde_json::from_value(answer).map_err(|_| unknown_form())) {
             Err(failure) if failure.exit == Exit::Outdated => self.0.connect()?.check_release().and(Err(failure)),
             result => result,
         }

@@ -153,7 +153,7 @@ impl RelayedAgent {
             let mut relay = self.take()?;
             let sent = relay.login.send(&to_json(RelayRequest::Pass(request.clone())).to_string());
             let reply = sent.and_then(|()| relay.login.line());
-            decode_reply(reply.map_err(|failure| relay.unreachable(&failure))?.as_bytes())?;
+            decode_reply(reply.map_err(|failure| unreachable(&relay.target, &failure))?.as_bytes())?;
             let socket = relay.login.socket.try_clone().map_err(local)?;
             return std::thread::Builder::new().spawn(|| relay.login.wait()).map(|_| socket).map_err(local);
         } else if request.has_single_reply() {
@@ -244,10 +244,6 @@ impl Relay {
         start().map_err(|failure| unreachable(&route.target, &failure))
     }
 
-    fn unreachable(&self, failure: &Failure) -> Failure {
-        unreachable(&self.target, failure)
-    }
-
     /// Fails unless the host's agent responds, and is a member of `cluster` if that is given.
     fn fitness(&mut self, cluster: Option<&str>) -> Result<HostFitness, Failure> {
         let host = self.target.to_string();
@@ -290,7 +286,7 @@ impl Relay {
         };
         talk().unwrap_or_else(|error| {
             let failure = self.login.failure(&error);
-            Err(self.unreachable(&failure))
+            Err(unreachable(&self.target, &failure))
         })
     }
 }
@@ -300,7 +296,7 @@ fn unreachable(target: &SshTarget, failure: &Failure) -> Failure {
     Failure::new(Exit::Unavailable, message)
 }
 
-pub(super) fn unknown_form() -> Failure {
+pub(crate) fn unknown_form() -> Failure {
     Failure::new(Exit::Outdated, "cannot parse the agent's response: check that the mgmt versions match")
 }
 

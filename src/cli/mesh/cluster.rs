@@ -249,21 +249,17 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
         let exit = if error.is_no_member() { Exit::Unavailable } else { Exit::Disk };
         Failure::new(exit, error)
     })?;
-    if args.output.is_data() {
-        let record = RecoveryRecord {
-            old_cluster: report.old_cluster.to_string(),
-            cluster: report.new_cluster.to_string(),
-            committed: report.committed_index,
-            last: report.last_index,
-            goes_on_at: report.first_revision,
-            hosts: report.hosts,
-            aside: report.old_files.display().to_string(),
-        };
-        args.output.print(&print::versioned(record), out)?;
-    } else {
-        print::text(&format!("{report}\n"), out)?;
-    }
-    Ok(Exit::Done)
+    let message = format!("{report}\n");
+    let record = RecoveryRecord {
+        old_cluster: report.old_cluster.to_string(),
+        cluster: report.new_cluster.to_string(),
+        committed: report.committed_index,
+        last: report.last_index,
+        goes_on_at: report.first_revision,
+        hosts: report.hosts,
+        aside: report.old_files.display().to_string(),
+    };
+    args.output.show(record, &message, out)
 }
 
 fn report_reopened(
@@ -277,15 +273,8 @@ fn report_reopened(
     }
     let nothing = || Failure::new(Exit::Unavailable, "nothing to reopen: this host's current log was not set aside");
     let reopened = archive.ok_or_else(nothing)?.display().to_string();
-    if args.output.is_data() {
-        args.output.print(&print::versioned(ReopenedRecord { reopened }), out)?;
-    } else {
-        print::text(
-            &format!("Restored the intact log from {reopened}. Start the agent to continue in the same mesh.\n"),
-            out,
-        )?;
-    }
-    Ok(Exit::Done)
+    let message = format!("Restored the intact log from {reopened}. Start the agent to continue in the same mesh.\n");
+    args.output.show(ReopenedRecord { reopened }, &message, out)
 }
 
 fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
@@ -307,14 +296,9 @@ fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failu
 
 fn rules(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let list: Verbatim<RuleList> = args.agent.connect()?.request_mesh(MeshControlRequest::Rules)?;
-    if args.output.is_data() {
-        args.output.print(&print::versioned(list), out)?;
-        return Ok(Exit::Done);
-    }
     let mut rows = vec![["hosts", "keys"].map(str::to_owned).to_vec()];
     rows.extend(list.rules.iter().map(|rule| vec![rule.hosts.clone(), format!("{}*", rule.prefix)]));
     let no_rules = "There are no rules: only admins can write keys.\n";
     let output = if rows.len() == 1 { no_rules.to_owned() } else { print::table(&rows) };
-    print::text(&output, out)?;
-    Ok(Exit::Done)
+    args.output.show(list, &output, out)
 }

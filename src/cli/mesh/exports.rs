@@ -10,7 +10,6 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::{counted, some_of};
-use serde::Serialize;
 
 use crate::cli::args::mesh;
 use crate::cli::logging::ColorMode;
@@ -27,7 +26,8 @@ pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failur
         forgetting(&agent.connect()?.request_mesh(MeshControlRequest::Exports)?, host).confirm(args.yes)?;
         let answer: Verbatim<ExportsForgotten> =
             agent.connect()?.request_mesh(MeshControlRequest::Forget { host: host.clone() })?;
-        show(args, &answer, &format!("withdrew {} from {}\n", counted(answer.forgotten, "export"), Escaped(host)), out)
+        let message = format!("withdrew {} from {}\n", counted(answer.forgotten, "export"), Escaped(host));
+        args.output.show(&answer, &message, out)
     } else if args.none {
         let status = agent.connect()?.local_status()?;
         let waiting = status
@@ -40,10 +40,10 @@ pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failur
                 .to_owned();
         Loss { headline, items: waiting.collect(), question: "Allow the purges?".to_owned() }.confirm(args.yes)?;
         let answer: Verbatim<StoreChanged> = agent.connect()?.request_mesh(MeshControlRequest::NoOtherExports)?;
-        show(args, &answer, "purges in this mesh no longer wait for exports of other hosts\n", out)
+        args.output.show(&answer, "purges in this mesh no longer wait for exports of other hosts\n", out)
     } else {
         let answer: Verbatim<ExportList> = agent.connect()?.request_mesh(MeshControlRequest::Exports)?;
-        show(args, &answer, &text(&answer, ResultStyle::for_stdout(ColorMode::Never)), out)
+        args.output.show(&answer, &text(&answer, ResultStyle::for_stdout(ColorMode::Never)), out)
     }
 }
 
@@ -67,14 +67,6 @@ fn forgetting(list: &ExportList, host: &str) -> Loss {
         ),
     };
     Loss { headline, items, question: format!("Withdraw everything that {host} shares?") }
-}
-
-fn show(args: &mesh::ExportsArgs, answer: impl Serialize, text: &str, out: &mut dyn Write) -> Result<Exit, Failure> {
-    match args.output.is_data() {
-        true => args.output.print(&print::versioned(answer), out)?,
-        false => print::text(text, out)?,
-    }
-    Ok(Exit::Done)
 }
 
 fn text(list: &ExportList, style: ResultStyle) -> String {

@@ -20,7 +20,7 @@ use crate::cli::print::{self, ResultStyle};
 /// There is no agent or mesh, the request was refused, or output cannot be written.
 pub fn run(args: &LocksArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let agent = args.agent.reach()?;
-    let (data, text) = if let Some(name) = &args.break_lock {
+    if let Some(name) = &args.break_lock {
         confirm_current(args.yes, || {
             Ok(breaking(&agent.connect()?.request_mesh(MeshControlRequest::Locks)?, name, args))
         })?;
@@ -28,13 +28,12 @@ pub fn run(args: &LocksArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
             MeshControlRequest::BreakLock { name: name.clone(), holder: args.holder.clone(), force: args.force };
         let broken: LockBroken = agent.connect()?.request_mesh(request)?;
         let text = format!("broke the lock '{}', held by {}\n", Escaped(name), broken.hosts.join(", "));
-        (print::versioned(broken), text)
+        args.output.show(broken, &text, out)
     } else {
         let list: LockList = agent.connect()?.request_mesh(MeshControlRequest::Locks)?;
         print_age(&list.position);
-        (print::versioned(&list), table(&list, ResultStyle::for_stdout(ColorMode::Never)))
-    };
-    if args.output.is_data() { args.output.print(&data, out) } else { print::text(&text, out) }.map(|()| Exit::Done)
+        args.output.show(&list, &table(&list, ResultStyle::for_stdout(ColorMode::Never)), out)
+    }
 }
 
 /// `None` if the lock is not held, which the agent then reports. The fence tells a later holder on the same host apart.

@@ -10,7 +10,7 @@ use mgmt_base::json::Verbatim;
 
 use crate::cli::args::mesh;
 use crate::cli::logging::ColorMode;
-use crate::cli::print::{self, ResultStyle, cell};
+use crate::cli::print::{ResultStyle, cell};
 
 /// Runs `mgmt members`.
 ///
@@ -18,12 +18,7 @@ use crate::cli::print::{self, ResultStyle, cell};
 /// There is no agent or mesh, or output cannot be written.
 pub fn run(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let members: Verbatim<MemberList> = args.agent.connect()?.request_mesh(MeshControlRequest::Members)?;
-    if args.output.is_data() {
-        args.output.print(&print::versioned(members), out)?;
-    } else {
-        print::text(&text(&members, ResultStyle::for_stdout(ColorMode::Never)), out)?;
-    }
-    Ok(Exit::Done)
+    args.output.show(&members, &text(&members, ResultStyle::for_stdout(ColorMode::Never)), out)
 }
 
 fn text(list: &MemberList, style: ResultStyle) -> String {

@@ -97,10 +97,6 @@ fn print_summary(
     action: &str,
     out: &mut dyn Write,
 ) -> Result<Exit, Failure> {
-    if output.is_data() {
-        output.print(&print::versioned(summary), out)?;
-        return Ok(Exit::Done);
-    }
     let BackupSummary { cluster, host, revision, keys, maps, exports, bytes, at, goes_on_at, aside } = &*summary;
     let mut message = format!(
         "{action}: revision {revision} of cluster {cluster}, from {host} at {at}; \
@@ -109,6 +105,5 @@ fn print_summary(
     if let (Some(revision), Some(aside)) = (goes_on_at, aside) {
         message += &format!("revisions continue at {revision}; the previous data is in {aside}\n");
     }
-    print::text(&message, out)?;
-    Ok(Exit::Done)
+    output.show(summary, &message, out)
 }

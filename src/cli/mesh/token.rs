@@ -35,12 +35,7 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
         mesh::TokenCommand::Create(args) => create(args, out),
         mesh::TokenCommand::List(args) => {
             let tokens: Verbatim<TokenList> = args.agent.connect()?.request_mesh(MeshControlRequest::TokenList)?;
-            if args.output.is_data() {
-                args.output.print(&print::versioned(tokens), out)?;
-            } else {
-                print::text(&table(&tokens, ResultStyle::for_stdout(ColorMode::Never)), out)?;
-            }
-            Ok(Exit::Done)
+            args.output.show(&tokens, &table(&tokens, ResultStyle::for_stdout(ColorMode::Never)), out)
         }
         mesh::TokenCommand::Revoke(args) => {
             args.agent

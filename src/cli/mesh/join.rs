@@ -5,7 +5,6 @@ mod question;
 
 use std::io::{Read as _, Write};
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::service_view::ServiceView;
@@ -14,9 +13,8 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlClient, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir, default_prefix};
+use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_base::host_name;
-use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_host::system::text;
 use mgmt_mesh::control::{join_loss, one_shot};
 use mgmt_mesh::join::fresh_token::{JoinInstruction, TokenEffect};
@@ -27,6 +25,7 @@ use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh as args_mesh;
 use crate::cli::args::values::parse_listen_address;
+use crate::cli::graph::run::mesh_settings;
 use crate::cli::print;
 
 use former_name::{NameChange, former_hosts};
@@ -231,19 +230,10 @@ pub(super) fn short_term_settings(
     versions: FeatureLevels,
 ) -> Result<mgmt_mesh::MeshSettings, Failure> {
     Ok(mgmt_mesh::MeshSettings {
-        prefix: host_dir.prefix.clone(),
-        default_prefix: default_prefix(),
         state: state.directory().to_owned(),
-        mark: None,
-        host: mgmt_store::HostName::parse(&host_dir.hostname).map_err(|e| Failure::new(Exit::Usage, e))?,
         flags,
         graph: GraphMeshUse::NoGraph,
         listen,
-        zone: Vec::<Arc<str>>::new(),
-        leave_on_exit: false,
-        transient: false,
-        isolated: false,
-        versions,
-        timer_divisor: TimerDivisor::NONE,
+        ..mesh_settings(&args_mesh::MeshArgs::default(), false, host_dir, versions)?
     })
 }

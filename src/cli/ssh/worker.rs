@@ -59,6 +59,6 @@ impl HostCommands for OwnCommands {
     }
 
     fn act(&self, host_dir: &HostDir, action: &HostAction, operator: &str) -> Result<serde_json::Value, Failure> {
-        perform_blocking(&OperatedHost::find_for_change(&OperatedHost::at(host_dir).args)?, action, operator)
+        perform_blocking(&OperatedHost::find_for_change(&host_dir.to_args())?, action, operator)
     }
 }

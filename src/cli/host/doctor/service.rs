@@ -35,17 +35,14 @@ pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) ->
         ("graph", check_files(status, &mut findings)),
         ("state", check_pauses(args, &mut findings)),
     ];
+    let failed = |check, failure: Failure| {
+        Finding::warning(check, failure.to_string(), "fix the problem, and run mgmt doctor again")
+    };
     for (check, result) in results {
-        findings.extend(
-            result.err().map(|failure| {
-                Finding::warning(check, failure.to_string(), "fix the problem, and run mgmt doctor again")
-            }),
-        );
+        findings.extend(result.err().map(|failure| failed(check, failure)));
     }
     shown.extend(findings.into_iter().map(ShownFinding::from));
-    shown.extend(history_finding(args).unwrap_or_else(|failure| {
-        Some(Finding::warning("history", failure.to_string(), "fix the problem, and run mgmt doctor again").into())
-    }));
+    shown.extend(history_finding(args).unwrap_or_else(|failure| Some(failed("history", failure).into())));
     shown
 }
 

@@ -218,13 +218,6 @@ struct StoredEvents {
     total: u64,
 }
 
-impl StoredEvents {
-    /// Number of events that are no longer stored.
-    fn dropped_count(&self) -> u64 {
-        self.total - self.events.len() as u64
-    }
-}
-
 impl EventHistory {
     /// Creates an empty history.
     pub fn new() -> Self {
@@ -269,7 +262,7 @@ impl EventHistory {
     /// The events after a position, or the last `last` events, as many as fit on a page.
     pub fn page(&self, after: Option<EventPosition>, last: usize) -> EventPage {
         let history = self.history.lock();
-        let dropped = history.dropped_count();
+        let dropped = history.total - history.events.len() as u64;
         let start = match after {
             Some(position) if position.run == self.run => position.seen.min(history.total),
             // The position is from another run, so all events of this run are new.

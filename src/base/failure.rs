@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use mgmt_host::system::files::state::StateError;
 
-use crate::journal::Priority;
+use crate::journal::{Priority, is_journal};
 
 /// An exit code of the program. Codes up to 6 describe the result of a graph, those from 64 follow `sysexits.h`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -244,7 +244,7 @@ impl Failure {
         if self.problem.is_empty() && self.hint.is_none() {
             return Exit::Done;
         }
-        let priority = Priority::Error.prefix_on(std::io::stderr());
+        let priority = if is_journal(std::io::stderr()) { Priority::Error.prefix() } else { "" };
         print_message(format_args!("{priority}error: {self}\n"));
         self.exit
     }

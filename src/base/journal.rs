@@ -27,11 +27,6 @@ impl Priority {
             Self::Debug => "<7>",
         }
     }
-
-    /// The text before a line on this output: empty unless systemd connects it to the journal.
-    pub fn prefix_on(self, output: impl AsFd) -> &'static str {
-        if is_journal(output) { self.prefix() } else { "" }
-    }
 }
 
 /// Whether systemd has connected this output to the journal.

@@ -9,18 +9,12 @@ use tokio::sync::watch;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Counts unfinished work.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct WaitGroup(watch::Sender<usize>);
 
 /// One unit of unfinished work; dropping it finishes the work.
 #[derive(Debug)]
 pub struct WaitGuard(Arc<WaitGroup>);
-
-impl Default for WaitGroup {
-    fn default() -> Self {
-        Self(watch::Sender::new(0))
-    }
-}
 
 impl WaitGroup {
     /// Adds one unit of work.

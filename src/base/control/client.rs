@@ -222,7 +222,7 @@ impl ControlClient {
     /// # Errors
     /// As for [`ControlClient::request`], or the agent reports a failure.
     pub fn request_host<T: DeserializeOwned>(self, question: super::host::HostControlRequest) -> Result<T, Failure> {
-        let answer = ControlStream(BufReader::new(self.send(&ControlRequest::Host { question })?)).next()?;
+        let answer = self.open_stream(&ControlRequest::Host { question })?.next()?;
         answer.ok_or_else(|| connection_failure(&"no answer. If an older mgmt runs there, restart it"))
     }
 
@@ -239,7 +239,7 @@ impl ControlClient {
     /// # Errors
     /// As for [`ControlClient::request_mesh`].
     pub fn request_single<T: DeserializeOwned>(self, request: &ControlRequest) -> Result<T, Failure> {
-        ControlStream(BufReader::new(self.send(request)?)).next()?.ok_or_else(|| connection_failure(&"no answer"))
+        self.open_stream(request)?.next()?.ok_or_else(|| connection_failure(&"no answer"))
     }
 
     /// Sends a request about the mesh that has many answers.

@@ -14,7 +14,7 @@ use crate::assemble::options::{AssembleOptions, TestValues};
 use crate::assemble::{AssembledGraph, canonical_kind, explain_missing_kind};
 use crate::document::{self, Document, YamlNode, YamlPair, YamlValue};
 use crate::facts::{FactSettings, HostFacts};
-use crate::fleet::{AssumedHost, complete_facts};
+use crate::fleet::{AssumedHost, complete_facts, pairs};
 
 /// The keys of a test.
 pub const TEST_KEYS: [&str; 8] = ["name", "host", "facts", "values", "files", "expect", "absent", "error"];
@@ -43,10 +43,6 @@ pub struct UnmetExpectation {
 
 fn mistake(place: SourceLocation, message: impl Into<String>, hint: impl Into<String>) -> GraphProblem {
     GraphProblem::error(place, "", message).hint(hint.into())
-}
-
-fn pairs(node: Option<YamlNode<'_>>) -> Vec<YamlPair<'_>> {
-    if let Some(YamlValue::Map(pairs)) = node.map(YamlNode::value) { pairs.collect() } else { Vec::new() }
 }
 
 fn items(node: Option<YamlNode<'_>>) -> Vec<YamlNode<'_>> {

@@ -117,7 +117,8 @@ impl Fleet {
     }
 }
 
-fn pairs(map: Option<YamlNode<'_>>) -> Vec<document::YamlPair<'_>> {
+/// The pairs of a map. Any other value has none.
+pub(crate) fn pairs(map: Option<YamlNode<'_>>) -> Vec<document::YamlPair<'_>> {
     if let Some(YamlValue::Map(pairs)) = map.map(YamlNode::value) { pairs.collect() } else { Vec::new() }
 }
 

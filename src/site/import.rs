@@ -2,7 +2,7 @@
 //!
 //! Only text is inserted and removed, so that comments and layout stay. The caller compares the two graphs.
 
-use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceText};
 
 use crate::document::{Document, YamlNode, YamlPair, YamlPairs, YamlValue};
 
@@ -21,8 +21,8 @@ pub fn convert(text: &str, document: &Document, file: &str) -> Result<String, Gr
     if !crate::assemble::declares_name(document) {
         return Ok(text.to_owned());
     }
-    let line_starts = std::iter::once(0).chain(text.match_indices('\n').map(|(index, _)| index + 1)).collect();
-    let mut importer = Importer { text, line_starts, edits: Vec::new(), problems: GraphProblems::for_file(file) };
+    let source = SourceText::new(text.to_owned());
+    let mut importer = Importer { text, source: &source, edits: Vec::new(), problems: GraphProblems::for_file(file) };
     if let YamlValue::Map(pairs) = document.root().value() {
         importer.read_top_level(pairs);
     }
@@ -44,8 +44,7 @@ pub fn convert(text: &str, document: &Document, file: &str) -> Result<String, Gr
 
 struct Importer<'t> {
     text: &'t str,
-    /// The byte offset of each line.
-    line_starts: Vec<usize>,
+    source: &'t SourceText,
     edits: Vec<TextEdit>,
     problems: GraphProblems,
 }
@@ -61,7 +60,7 @@ impl Importer<'_> {
                     self.problems.push(GraphProblem::error(pair.location, "", message));
                 }
                 "types" => {
-                    let start = self.offset(pair.location);
+                    let start = self.source.offset(pair.location);
                     self.edits.push(TextEdit { start, end: start + "types".len(), text: "resources".to_owned() });
                     self.read_kinds(pair.value, true);
                 }
@@ -74,7 +73,7 @@ impl Importer<'_> {
     /// Tags each text with `{{`, which would otherwise become an expression.
     fn keep_braces(&mut self, document: &Document) {
         for (location, _) in document.texts().filter(|(_, text)| text.contains("{{")) {
-            let mut start = self.offset(location);
+            let mut start = self.source.offset(location);
             // The position of a block is that of its first line. Its tag belongs before the `|` or `>`.
             let before = self.text[..start].trim_end();
             let line = before.rfind('\n').map_or(0, |newline| newline + 1);
@@ -95,7 +94,7 @@ impl Importer<'_> {
 
     /// Removes a top-level key with a value in the same line.
     fn remove_line(&mut self, pair: YamlPair<'_>) {
-        let start = self.offset(pair.location);
+        let start = self.source.offset(pair.location);
         let length = self.text[start..].find('\n').map_or(self.text.len() - start, |length| length + 1);
         let is_in_one_line = pair.location.column == 1
             && matches!(pair.value.value(), YamlValue::Scalar(_))
@@ -125,7 +124,7 @@ impl Importer<'_> {
             return;
         }
         let addition = if is_first_dialect { "state: exists" } else { "create: false" };
-        let start = self.offset(item.place());
+        let start = self.source.offset(item.place());
         let (start, text) = match self.text[start..].chars().next() {
             Some('{') => (start + 1, format!("{addition}, ")),
             _ if pairs.next().is_some_and(|pair| pair.location == item.place()) => {
@@ -137,13 +136,6 @@ impl Importer<'_> {
             }
         };
         self.edits.push(TextEdit { start, end: start, text });
-    }
-
-    /// The byte offset of a position.
-    fn offset(&self, location: SourceLocation) -> usize {
-        let line = self.line_starts.get(location.line as usize - 1).copied().unwrap_or(self.text.len());
-        let column = self.text[line..].chars().take(location.column as usize - 1).map(char::len_utf8).sum::<usize>();
-        line + column
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
 use mgmt_engine::id::{Id, Kind};
@@ -191,8 +191,9 @@ fn item(
         problems.push(GraphProblem::warning(*location, &subject, message));
     }
     check_allow(&allow, !hosts.is_empty(), info, &subject, problems);
-    let pattern =
-        pattern.filter(|_| info.traits.subject == Subject::File).map(|(text, _)| directory(&text, &options.directory));
+    let pattern = pattern
+        .filter(|_| info.traits.subject == Subject::File)
+        .map(|(text, _)| normalize_path(&options.directory.join(text)));
     let hosts = hosts.into_iter().map(|(text, _)| text.to_owned()).collect();
     let allow = allow.into_iter().map(|(text, _)| text.to_owned()).collect();
     Some(CollectItem { kind, info, location, pattern, name, hosts, allow, rejections })
@@ -250,8 +251,4 @@ fn check_allow(
 /// A text; an empty one counts as missing.
 fn text(pair: YamlPair<'_>) -> Result<Option<String>, convert::ValueError> {
     Ok(Some(convert::text(pair.value)?.to_owned()).filter(|text| !text.is_empty()))
-}
-
-fn directory(text: &str, base: &Path) -> PathBuf {
-    normalize_path(&base.join(text))
 }

@@ -180,15 +180,12 @@ impl DocumentBuilder {
         }
         self.size.add(size);
         self.add_expansion(size, location)?;
-        self.push(YamlEntry {
-            location,
-            node_kind: NodeKind::Alias,
-            is_literal: false,
-            end: 0,
-            start: target,
-            length: 0,
-        })
-        .map(drop)
+        self.push_alias(target, location)
+    }
+
+    fn push_alias(&mut self, start: u32, location: SourceLocation) -> Result<(), GraphProblem> {
+        let entry = YamlEntry { location, node_kind: NodeKind::Alias, is_literal: false, end: 0, start, length: 0 };
+        self.push(entry).map(drop)
     }
 
     fn add_expansion(&mut self, size: TreeSize, location: SourceLocation) -> Result<(), GraphProblem> {
@@ -318,15 +315,7 @@ impl DocumentBuilder {
                     continue;
                 }
                 for number in [key, self.tree.entry(key).end] {
-                    let (start, location) = (self.tree.target(number), self.tree.entry(number).location);
-                    self.push(YamlEntry {
-                        location,
-                        node_kind: NodeKind::Alias,
-                        is_literal: false,
-                        end: 0,
-                        start,
-                        length: 0,
-                    })?;
+                    self.push_alias(self.tree.target(number), self.tree.entry(number).location)?;
                 }
                 self.add_expansion(TreeSize { nodes: 2, bytes: 0 }, location)?;
             }

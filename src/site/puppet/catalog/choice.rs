@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{Printable, suggest_word};
-use mgmt_base::host_name::normalize_hostname;
-use mgmt_host::system::paths::glob;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::index::{CatalogIndex, managed_path};
 use super::item::{CatalogProblem, ResourceFate};
+use crate::host_choice::name_matches;
 
 /// How a catalog is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +52,7 @@ impl CatalogOptions {
     }
 
     pub(super) fn collects_from(&self, host: &str) -> bool {
-        let matches = |pattern: &String| glob::matches(&normalize_hostname(pattern), &normalize_hostname(host));
+        let matches = |pattern: &String| name_matches(pattern, host);
         !self.collects_nothing() && (self.collect_from.is_empty() || self.collect_from.iter().any(matches))
     }
 }

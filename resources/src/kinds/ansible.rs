@@ -23,12 +23,13 @@ use crate::kind::{
     field,
 };
 use crate::traits::{Identity, KindTraits};
+use crate::uncompared::Uncompared;
 
 use action::{AnsibleAction, Trigger};
 use invocation::{Invocation, plugin_refusal};
 use paths::CallPaths;
 use record::CallRecord;
-use task::{AnsibleTask, SharedCallHistory};
+use task::AnsibleTask;
 
 /// A year, which keeps every deadline within the range of the clock.
 const SECONDS_MAX: f64 = 365.0 * 86400.0;
@@ -201,8 +202,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     }
     let record =
         CallRecord { name: context.name.to_owned(), call_digest: invocation.digest(), host: invocation.host.clone() };
-    let task =
-        AnsibleTask { invocation, record, poll: poll.unwrap_or(USUAL_POLL), history: SharedCallHistory::default() };
+    let poll = poll.unwrap_or(USUAL_POLL);
+    let task = AnsibleTask { invocation, record: Uncompared(record), poll, history: Uncompared::default() };
     Ok(BuiltResource { relations, resource: Arc::new(task), warnings })
 }
 

@@ -40,6 +40,7 @@ use mgmt_host::system::paths::resolver;
 
 use crate::kinds::common::file_names::list_names;
 use crate::kinds::file;
+use crate::uncompared::Uncompared;
 
 use foreign::ForeignFiles;
 use format::read::ReadLimit;
@@ -66,17 +67,7 @@ struct Archive {
     bytes_max: Option<u64>,
     removal_owner: RemovalOwner,
     host: HostRef,
-    checksum_cache: ArchiveChecksumCache,
-}
-
-/// The cached checksum of the archive. Always equal: it is not a parameter.
-#[derive(Debug, Clone, Default)]
-struct ArchiveChecksumCache(Arc<ChecksumCache>);
-
-impl PartialEq for ArchiveChecksumCache {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
+    checksum_cache: Uncompared<Arc<ChecksumCache>>,
 }
 
 /// Why the archive has to be unpacked.
@@ -311,11 +302,11 @@ impl Archive {
         let fault = |error| Fault::path("read the archive", &self.source, error);
         let stamp = FileStamp::of(file).map_err(fault)?.to_string();
         let recorded = marker.filter(|marker| marker.stamp == stamp).map(|marker| marker.checksum);
-        let known = recorded.or(self.checksum_cache.0.cached(file).map_err(fault)?);
+        let known = recorded.or(self.checksum_cache.cached(file).map_err(fault)?);
         let checksum = match (known, may_block) {
             (Some(known), _) => known,
             (None, false) => return Err(ArchiveCheckError::NeedsRead),
-            (None, true) => self.checksum_cache.0.checksum(file).map_err(fault)?,
+            (None, true) => self.checksum_cache.checksum(file).map_err(fault)?,
         };
         match self.sha256.filter(|wanted| *wanted != checksum) {
             Some(wanted) => {

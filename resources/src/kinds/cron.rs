@@ -41,6 +41,7 @@ use crate::kinds::cron::last_run::LastRun;
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::CronJob;
 use crate::kinds::file::{self, FileResource};
+use crate::uncompared::Uncompared;
 
 pub use declaration::INFO;
 
@@ -63,17 +64,7 @@ struct Cron {
     /// Exists only for a sensitive job.
     script: FileResource,
     host: HostRef,
-    schedule_validated: ScheduleValidated,
-}
-
-/// Whether the schedule was validated. Always equal: it is not a parameter.
-#[derive(Debug, Default)]
-struct ScheduleValidated(AtomicBool);
-
-impl PartialEq for ScheduleValidated {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
+    schedule_validated: Uncompared<AtomicBool>,
 }
 
 /// What has to be done to the units, besides writing their files.
@@ -176,7 +167,7 @@ impl Cron {
     /// Validates the schedule with systemd-analyze, once. Without that program, a wrong schedule fails when the timer
     /// starts.
     async fn validate_schedule(&self, job: &CronJob) -> Result<(), Fault> {
-        if self.schedule_validated.0.load(Ordering::Relaxed) || !tools::is_installed(ANALYZE) {
+        if self.schedule_validated.load(Ordering::Relaxed) || !tools::is_installed(ANALYZE) {
             return Ok(());
         }
         let Schedule::Calendar(events) = &job.schedule else { return Ok(()) };
@@ -185,7 +176,7 @@ impl Cron {
             let remedy = "Schedules look like `daily`, `Mon *-*-* 02:30` or `30 2 * * 1`";
             return Err(Fault::new(format!("schedule: {}. {remedy}", output.last_lines())));
         }
-        self.schedule_validated.0.store(true, Ordering::Relaxed);
+        self.schedule_validated.store(true, Ordering::Relaxed);
         Ok(())
     }
 

@@ -66,8 +66,9 @@ use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::watched::WatchedTree;
 use crate::privacy::FilePrivacy;
 use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
+use crate::uncompared::Uncompared;
 
-pub(crate) use contents::{ContentProducer, ProducedContents};
+pub(crate) use contents::ContentProducer;
 pub(crate) use drift::FileDrift;
 pub(crate) use fields::UNSAFE_WRITES;
 pub(crate) use last_access::{closed_access, record_if_closed};
@@ -272,7 +273,7 @@ resources:
 pub(crate) struct FileResource {
     desired: Arc<FileSpec>,
     host: HostRef,
-    flags: SharedFlags,
+    flags: Uncompared<Arc<FileFlags>>,
     /// Only for a purge.
     removal_owner: Option<Arc<RemovalOwner>>,
     /// The resource, as `kind[name]`, if it writes a secret into a part of the file.
@@ -293,16 +294,6 @@ struct FileFlags {
     compared: OnceLock<Arc<ComparedContents>>,
     /// The version of `source` with which the file was last OK.
     copied_source: Mutex<Option<SourceVersion>>,
-}
-
-/// Always equal, because the flags are not part of the desired state.
-#[derive(Debug, Clone, Default)]
-struct SharedFlags(Arc<FileFlags>);
-
-impl PartialEq for SharedFlags {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
@@ -347,7 +338,7 @@ impl FileResource {
             return Err(vec![ParamProblem::new("path", "ends with a slash, but must name a file")]);
         }
         (desired.entry_type, desired.create) =
-            (DesiredType::File(DesiredContents::Produced(ProducedContents(producer))), true);
+            (DesiredType::File(DesiredContents::Produced(Uncompared(producer))), true);
         let resource = Self::new(desired, context);
         let relations = resource.desired.relations();
         Ok((resource, relations))
@@ -378,7 +369,7 @@ impl FileResource {
         let configures_packages = is_package_configuration(&desired.path);
         let secret_writer = (desired.is_edit && desired.privacy.secrets.is_some())
             .then(|| format!("{}[{}]", context.kind.map_or("", |kind| kind.name), context.name).into());
-        let flags = SharedFlags::default();
+        let flags = Uncompared::default();
         Self { removal_owner, secret_writer, configures_packages, desired: Arc::new(desired), host, flags }
     }
 }
@@ -416,7 +407,7 @@ impl Resource for FileResource {
         if desired.is_tree() {
             let roots = std::iter::once(&*desired.path).chain(desired.entry_type.sources());
             let tree = Arc::new(WatchedTree::new(watches.record_trees(roots, signal)?));
-            *self.flags.0.tree.lock() = Arc::downgrade(&tree);
+            *self.flags.tree.lock() = Arc::downgrade(&tree);
             return Ok(ResourceWatch::Guard(Box::new(tree)));
         }
         let own_guard = match desired.follows_directory_link {
@@ -450,15 +441,15 @@ impl Resource for FileResource {
         let source = self.source_version();
         let mut result = self.with_losses(self.check_until_steady(context, forecast).await?, context).await?;
         match &mut result {
-            CheckResult::Converged => *self.flags.0.copied_source.lock() = source,
+            CheckResult::Converged => *self.flags.copied_source.lock() = source,
             CheckResult::Drifted(drift) => {
-                drift.has_same_source = source.is_some() && source == *self.flags.0.copied_source.lock();
+                drift.has_same_source = source.is_some() && source == *self.flags.copied_source.lock();
             }
             CheckResult::Unknown(_) | CheckResult::Deferred(_) => {}
         }
         if matches!(result, CheckResult::Converged)
             && context.purpose == Purpose::Converge
-            && self.flags.0.sync_pending.load(Ordering::Relaxed)
+            && self.flags.sync_pending.load(Ordering::Relaxed)
         {
             return Ok(CheckResult::Drifted(FileDrift::sync_pending(self)));
         }
@@ -468,22 +459,22 @@ impl Resource for FileResource {
 
     async fn apply(&self, drift: FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let source = self.source_version();
-        if drift.has_same_source && source != *self.flags.0.copied_source.lock() {
+        if drift.has_same_source && source != *self.flags.copied_source.lock() {
             return Err(Fault::new("its source changed after the check").with_effect(FaultEffect::Outdated));
         }
         // Set before the repair and cleared after it. If the repair fails in between, the next check makes up for the
         // sync.
-        let was_pending = self.flags.0.sync_pending.swap(self.desired.durable, Ordering::Relaxed);
+        let was_pending = self.flags.sync_pending.swap(self.desired.durable, Ordering::Relaxed);
         let has_empty_source = drift.has_empty_source;
         let exposed_members = drift.exposed_members.clone();
-        let drift = FileDrift { compared: self.flags.0.compared.get().cloned(), ..drift };
+        let drift = FileDrift { compared: self.flags.compared.get().cloned(), ..drift };
         let applied = self.repair(drift, context).await.inspect_err(|fault| {
             if fault.effect() == FaultEffect::Untouched {
-                self.flags.0.sync_pending.store(was_pending, Ordering::Relaxed);
+                self.flags.sync_pending.store(was_pending, Ordering::Relaxed);
             }
         })?;
-        self.flags.0.sync_pending.store(false, Ordering::Relaxed);
-        *self.flags.0.copied_source.lock() = source;
+        self.flags.sync_pending.store(false, Ordering::Relaxed);
+        *self.flags.copied_source.lock() = source;
         if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| has_empty_source) {
             guard.set_had_files(&self.desired.path, false);
         }
@@ -539,7 +530,7 @@ impl FileResource {
         }
         let (this, plan_start) = (self.clone(), context.plan_start);
         let check = move || {
-            let tree = this.flags.0.tree.lock().upgrade();
+            let tree = this.flags.tree.lock().upgrade();
             let memory = epoch.map(|epoch| this.check_memory(epoch, tree.as_deref())).unwrap_or_default();
             this.file_check(ids, security, forecast, CheckMemory { plan_start, keeps_records, ..memory }, warn, true)?
                 .run()
@@ -610,14 +601,14 @@ impl FileResource {
             forecast,
             may_block,
             warn,
-            kept_directory_logged: &self.flags.0.kept_directory_logged,
+            kept_directory_logged: &self.flags.kept_directory_logged,
             memory,
         })
     }
 
     fn check_memory<'a>(&'a self, epoch: u64, tree: Option<&'a WatchedTree>) -> CheckMemory<'a> {
         let tree = tree.map(WatchedTree::begin_check);
-        let contents = self.flags.0.compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
+        let contents = self.flags.compared.get_or_init(Arc::default).begin_check(epoch, &self.host.watches);
         CheckMemory { epoch: Some(epoch), tree, contents: Some(contents), ..CheckMemory::default() }
     }
 

@@ -41,6 +41,7 @@ use parking_lot::Mutex;
 
 use crate::kinds::common::directory_accounts::wait_for_directory;
 use crate::kinds::user::compare::Desired;
+use crate::uncompared::Uncompared;
 
 use compare::{GroupNumbers, UserDifference};
 use key_files::KeyFiles;
@@ -59,10 +60,10 @@ struct User {
     /// Only its own `meta.removals` counts. The limit of the service must not keep a user in a group.
     owner: RemovalOwner,
     host: HostRef,
-    keys_watch: KeysWatch,
+    keys_watch: Uncompared<KeysWatch>,
 }
 
-/// Leads to the subscription of the resource's watch, which ends with the watch. Takes no part in comparisons.
+/// Leads to the subscription of the resource's watch, which ends with the watch.
 #[derive(Debug, Clone, Default)]
 struct KeysWatch(Arc<Mutex<Weak<KeysSubscription>>>);
 
@@ -71,12 +72,6 @@ struct KeysWatch(Arc<Mutex<Weak<KeysSubscription>>>);
 struct KeysSubscription {
     signal: Signal,
     watched: Mutex<Option<(BTreeSet<PathBuf>, Vec<FileWatchGuard>)>>,
-}
-
-impl PartialEq for KeysWatch {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 impl KeysWatch {

@@ -26,13 +26,6 @@ pub(super) struct CallRecord {
     pub(super) host: HostRef,
 }
 
-/// Always equal, because it follows from the rest of the resource.
-impl PartialEq for CallRecord {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 impl CallRecord {
     pub(super) fn load(&self) -> Result<RealCall, Fault> {
         let fault = |error| Fault::new(format!("cannot read the record of the module's last run: {error}")).untouched();

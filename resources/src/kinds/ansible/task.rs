@@ -23,6 +23,7 @@ use super::modules::overstates_changes;
 use super::paths::{PathVersions, planned_change};
 use super::record::{CallRecord, RealCall};
 use super::resident::CallTurn;
+use crate::uncompared::Uncompared;
 
 /// The calls in one repair of a module that is known to settle. Another program may write between a call and its check.
 const ATTEMPTS_MAX: usize = 3;
@@ -39,28 +40,19 @@ fn trusted_calls() -> MutexGuard<'static, BTreeSet<String>> {
 pub(super) struct AnsibleTask {
     pub(super) invocation: Invocation,
     pub(super) poll: Duration,
-    pub(super) record: CallRecord,
-    pub(super) history: SharedCallHistory,
+    /// Follows from the rest of the resource.
+    pub(super) record: Uncompared<CallRecord>,
+    pub(super) history: Uncompared<Mutex<CallHistory>>,
 }
 
 #[derive(Debug, Default)]
-struct CallHistory {
+pub(super) struct CallHistory {
     /// Whether any check has found nothing.
     has_settled: bool,
     /// The failure of a plan. That plan asks once more, without guards, whether another resource could prevent it.
     planned_fault: Option<Fault>,
     /// The watched paths after a call that check mode has not confirmed. Its own events must not cause the next one.
     unconfirmed_at: Option<(PathVersions, Instant)>,
-}
-
-/// Always equal, because it is not part of the desired state.
-#[derive(Debug, Default)]
-pub(super) struct SharedCallHistory(Mutex<CallHistory>);
-
-impl PartialEq for SharedCallHistory {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 #[derive(Debug)]
@@ -113,7 +105,7 @@ impl Resource for AnsibleTask {
         if context.purpose == Purpose::Converge {
             trusted_calls().insert(self.invocation.digest());
         }
-        let unconfirmed_at = self.history.0.lock().unconfirmed_at.clone();
+        let unconfirmed_at = self.history.lock().unconfirmed_at.clone();
         if let Some((versions, ended_at)) = unconfirmed_at
             && (context.cause == Cause::Drift || ended_at.elapsed() < ECHO_TIME)
             && self.invocation.paths.has_watches()
@@ -123,7 +115,7 @@ impl Resource for AnsibleTask {
         }
         let call = self.record.load()?;
         let earlier_change = planned_change(&context.planned_effects, Path::new("/"));
-        let planned_fault = self.history.0.lock().planned_fault.take().filter(|_| earlier_change.is_some());
+        let planned_fault = self.history.lock().planned_fault.take().filter(|_| earlier_change.is_some());
         let result = match (context.purpose, planned_fault) {
             (Purpose::PlanWithoutGuards, Some(fault)) => Err(fault),
             (Purpose::PlanAhead, _) => return Ok(CheckResult::Unknown("its predecessors come first".to_owned())),
@@ -134,8 +126,7 @@ impl Resource for AnsibleTask {
             }
             _ => self.ask_module(call).await,
         };
-        self.history.0.lock().planned_fault =
-            result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
+        self.history.lock().planned_fault = result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
         let answer = match (result, earlier_change) {
             (Err(fault), Some(resource)) if fault.is_missing() => return unknown(resource),
             (result, _) => result?,
@@ -174,11 +165,11 @@ impl Resource for AnsibleTask {
             // If this call fails, the declaration before it needs a new one too.
             self.record.save(RealCall::Due).await.map_err(Fault::untouched)?;
         }
-        self.history.0.lock().unconfirmed_at = None;
+        self.history.lock().unconfirmed_at = None;
         let is_overstated = before == RealCall::Unconfirmed || overstates_changes(module);
         // The check follows at once: a write in between would look like a module that never settles.
         let mut turn = CallTurn::default();
-        let attempts = if self.history.0.lock().has_settled { ATTEMPTS_MAX } else { 1 };
+        let attempts = if self.history.lock().has_settled { ATTEMPTS_MAX } else { 1 };
         let mut applied = Applied::Unchanged;
         for _ in 0..attempts {
             let result = self.invocation.run(&mut turn, &context.stop).await?;
@@ -201,7 +192,7 @@ impl Resource for AnsibleTask {
             if call != before {
                 self.record.save(call).await?;
             }
-            self.history.0.lock().unconfirmed_at = (call == RealCall::Unconfirmed).then(|| (versions, Instant::now()));
+            self.history.lock().unconfirmed_at = (call == RealCall::Unconfirmed).then(|| (versions, Instant::now()));
             return Ok(applied);
         }
         Err(self.unsettled_fault())
@@ -212,7 +203,7 @@ impl AnsibleTask {
     /// The failure of a repair that has left a difference.
     fn unsettled_fault(&self) -> Fault {
         let module = &self.invocation.module;
-        if self.history.0.lock().has_settled {
+        if self.history.lock().has_settled {
             return Fault::new(format!(
                 "{module} still reports a change after {ATTEMPTS_MAX} runs: look for a program that undoes its work"
             ));
@@ -228,7 +219,7 @@ impl AnsibleTask {
 
     async fn check_module(&self, turn: &mut CallTurn, stop: &StopSignal) -> Result<CheckAnswer, Fault> {
         let answer = self.invocation.check(turn, stop).await?;
-        self.history.0.lock().has_settled |= matches!(answer, CheckAnswer::Converged);
+        self.history.lock().has_settled |= matches!(answer, CheckAnswer::Converged);
         Ok(answer)
     }
 

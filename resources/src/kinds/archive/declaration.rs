@@ -12,8 +12,9 @@ use crate::kind::{
     self, BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::archive::{Archive, ArchiveChecksumCache};
+use crate::kinds::archive::Archive;
 use crate::traits::{CreatedPaths, Identity, KindTraits};
+use crate::uncompared::Uncompared;
 
 /// The kind's table entry.
 pub(crate) static INFO: KindInfo = KindInfo {
@@ -187,7 +188,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         bytes_max: params.count("bytes_max"),
         removal_owner: context.removal_owner(INFO.name),
         host: HostRef(Arc::clone(context.host)),
-        checksum_cache: ArchiveChecksumCache::default(),
+        checksum_cache: Uncompared::default(),
     };
     let relations = relations(&archive);
     Ok(BuiltResource { resource: Arc::new(archive), relations, warnings: Vec::new() })

@@ -15,15 +15,16 @@ use crate::kind::{
 };
 use crate::kinds::common::account_fields::account_name_problem;
 use crate::kinds::common::unit_settings::UnitSettings;
+use crate::kinds::cron::Cron;
 use crate::kinds::cron::command::{self, CronCommand};
 use crate::kinds::cron::crontab::Crontab;
 use crate::kinds::cron::crontab_entry::{ANSIBLE_MARKER, CrontabEntry};
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::{self, CronJob};
-use crate::kinds::cron::{Cron, ScheduleValidated};
 use crate::kinds::file::FileResource;
 use crate::objects::{Declaration, Evidence, ManagedObject, PruneRule, line_digest};
 use crate::traits::KindTraits;
+use crate::uncompared::Uncompared;
 
 /// The default accuracy. systemd's own default would be a minute.
 const DEFAULT_ACCURACY: Duration = Duration::from_secs(1);
@@ -252,8 +253,7 @@ fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltR
     let host = HostRef(Arc::clone(context.host));
     relations.objects = [object.unwanted_if(!wanted)].into();
     let resource = format!("{}[{}]", INFO.name, context.name);
-    let cron =
-        Cron { resource, stem, job, timer, service, script, host, schedule_validated: ScheduleValidated::default() };
+    let cron = Cron { resource, stem, job, timer, service, script, host, schedule_validated: Uncompared::default() };
     Ok(BuiltResource { resource: Arc::new(cron), relations, warnings })
 }
 

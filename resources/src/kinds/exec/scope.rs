@@ -9,6 +9,7 @@ use mgmt_host::system::systemd::{ServiceManager, UnitProperty};
 use rustix::process::geteuid;
 
 use crate::kinds::exec::properties::{self, ScopeSetting};
+use crate::uncompared::Uncompared;
 
 /// The properties of the scopes in which the commands of a resource run.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -18,17 +19,8 @@ pub(super) struct Isolation {
     /// Properties of the process itself.
     pub(super) nice: Option<i32>,
     pub(super) oom_score: Option<i32>,
-    missing_reported: MissingReported,
-}
-
-/// Whether the missing systemd has been reported. Always equal, because it is not a parameter.
-#[derive(Debug, Clone, Default)]
-struct MissingReported(Arc<AtomicBool>);
-
-impl PartialEq for MissingReported {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
+    /// Whether the missing systemd has been reported.
+    missing_reported: Uncompared<Arc<AtomicBool>>,
 }
 
 impl Isolation {
@@ -50,7 +42,7 @@ impl Isolation {
     pub(super) fn manager(&self, host: &HostServices, id: &str) -> Option<Arc<ServiceManager>> {
         let manager = if geteuid().is_root() { host.systemd.system() } else { host.systemd.session() };
         let Some(why) = manager.missing() else { return Some(Arc::clone(manager)) };
-        if !self.missing_reported.0.swap(true, Ordering::Relaxed) {
+        if !self.missing_reported.swap(true, Ordering::Relaxed) {
             let names: Vec<&str> = self.properties.iter().map(|(name, _)| name.as_str()).collect();
             let omitted = if names.is_empty() { String::new() } else { format!(", without {}", names.join(", ")) };
             tracing::warn!(

@@ -15,6 +15,8 @@ use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::system::paths::resolver::{self, UntrustedLink};
 use mgmt_host::system::text::TextEncoding;
 
+use crate::uncompared::Uncompared;
+
 /// The desired contents of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DesiredContents {
@@ -26,8 +28,8 @@ pub(super) enum DesiredContents {
     CopyOf(PathBuf),
     /// The contents of these files and of the files in these directories, concatenated.
     Fragments(Vec<PathBuf>),
-    /// Contents that another kind produces.
-    Produced(ProducedContents),
+    /// Contents that another kind produces. That kind compares what the contents are made from.
+    Produced(Uncompared<Arc<dyn ContentProducer>>),
 }
 
 /// Tells the versions of a source file apart.
@@ -69,18 +71,6 @@ pub(crate) trait ContentProducer: Debug + Send + Sync {
     /// outside of the worker threads, and has to return soon after `stop` is signalled.
     fn produce(&self, file: &File, path: &Path, stop: &StopSignal) -> Result<u64, Fault>;
 }
-
-/// The source of produced contents. Always equal: the kind that owns it compares what the contents are made from.
-#[derive(Debug, Clone)]
-pub(crate) struct ProducedContents(pub(crate) Arc<dyn ContentProducer>);
-
-impl PartialEq for ProducedContents {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for ProducedContents {}
 
 /// Contents whose sources have been looked up, with their length.
 pub(super) enum ContentStream<'a> {

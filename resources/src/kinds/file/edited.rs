@@ -42,6 +42,7 @@ use crate::kinds::file::desired::{DesiredType, FILE_MODE, FileSpec};
 use crate::kinds::file::drift::FileDrift;
 use crate::kinds::file::last_access::record_access;
 use crate::kinds::file::{FileResource, protected};
+use crate::uncompared::Uncompared;
 
 use crowded::FileShare;
 use order::RankedEdit;
@@ -117,7 +118,7 @@ pub(crate) struct EditedVersion {
 pub(crate) struct PartlyManagedFile<E> {
     file: FileResource,
     edit: Arc<E>,
-    share: Arc<FileShare>,
+    share: Uncompared<Arc<FileShare>>,
     watch: PartWatch,
     /// See [`EditedFile::has_secrets`].
     has_secrets: Arc<OnceLock<()>>,
@@ -189,7 +190,7 @@ enum PresentText {
 impl<E: FileEdit> PartlyManagedFile<E> {
     pub(crate) fn new(path: &Path, edit: E, context: &BuildContext<'_>) -> Self {
         let path = normalize_path(path);
-        let (share, watch) = (Arc::new(FileShare::new(&path)), PartWatch::new(&path));
+        let (share, watch) = (Uncompared(Arc::new(FileShare::new(&path))), PartWatch::new(&path));
         let desired = FileSpec {
             slow: remote_mounts::is_remote(&path),
             path,
@@ -280,8 +281,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             }
         };
         let Some(version) = self.edit.new_version(before.as_deref().map(Vec::as_slice))? else {
-            let unsynced =
-                context.purpose == Purpose::Converge && self.file.flags.0.sync_pending.load(Ordering::Relaxed);
+            let unsynced = context.purpose == Purpose::Converge && self.file.flags.sync_pending.load(Ordering::Relaxed);
             if before.is_some() && self.file.keeps_records(context) && !self.file.desired.slow {
                 self.record_access();
             }

@@ -14,6 +14,7 @@ use mgmt_engine::resource::{
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
 use crate::traits::{CreatedPaths, Identity, KindTraits, Sharing};
+use crate::uncompared::Uncompared;
 
 use journal::LogMessage;
 
@@ -87,7 +88,8 @@ struct Msg {
     syslog: bool,
     sensitive: bool,
     sockets: LogSockets,
-    sent: SentFlag,
+    /// Whether the message has been sent since mgmt started.
+    sent: Uncompared<AtomicBool>,
 }
 
 /// The sockets of the log daemons.
@@ -95,16 +97,6 @@ struct Msg {
 struct LogSockets {
     journal: PathBuf,
     syslog: PathBuf,
-}
-
-/// Whether the message has been sent since mgmt started. Always equal, because it is not a parameter.
-#[derive(Debug, Default)]
-struct SentFlag(AtomicBool);
-
-impl PartialEq for SentFlag {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 /// The drift of a message that has not been sent.
@@ -132,7 +124,7 @@ impl Resource for Msg {
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<UnsentDrift>, Fault> {
         let is_first = matches!(context.cause, Cause::First | Cause::Reload);
-        Ok(if is_first && !self.sent.0.load(Ordering::Relaxed) {
+        Ok(if is_first && !self.sent.load(Ordering::Relaxed) {
             CheckResult::Drifted(UnsentDrift)
         } else {
             CheckResult::Converged
@@ -159,7 +151,7 @@ impl Msg {
         if !journaled && (self.journal || !self.syslog) {
             self.write_to_log();
         }
-        self.sent.0.store(true, Ordering::Relaxed);
+        self.sent.store(true, Ordering::Relaxed);
         Ok(Applied::Changed { summary: "sent".into(), refreshed: true })
     }
 
@@ -218,7 +210,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         syslog,
         sensitive: context.sensitive,
         sockets,
-        sent: SentFlag::default(),
+        sent: Uncompared::default(),
     };
     Ok(BuiltResource { resource: Arc::new(resource), relations: ResourceRelations::default(), warnings: Vec::new() })
 }

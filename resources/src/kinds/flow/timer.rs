@@ -14,6 +14,7 @@ use mgmt_engine::resource::{
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
 use crate::traits::{CreatedPaths, Identity, KindTraits};
+use crate::uncompared::Uncompared;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -60,17 +61,8 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10 * 366 * 86_400);
 #[derive(Debug, PartialEq)]
 struct Timer {
     interval: Duration,
-    restart: IntervalRestart,
-}
-
-/// Restarts the interval. Always equal, because it is not a parameter.
-#[derive(Debug, Clone, Default)]
-struct IntervalRestart(Arc<Notify>);
-
-impl PartialEq for IntervalRestart {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
+    /// Restarts the interval.
+    restart: Uncompared<Arc<Notify>>,
 }
 
 /// The drift of a timer. It has no values, because a timer never drifts.
@@ -89,7 +81,7 @@ impl Resource for Timer {
     type Drift = TimerDrift;
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        Ok(ResourceWatch::Task(Box::pin(run_ticks(self.interval, self.restart.clone(), signal.clone()))))
+        Ok(ResourceWatch::Task(Box::pin(run_ticks(self.interval, Arc::clone(&self.restart.0), signal.clone()))))
     }
 
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<TimerDrift>, Fault> {
@@ -101,13 +93,13 @@ impl Resource for Timer {
     }
 
     async fn refresh(&self, _: &ApplyContext) -> Result<Applied, Fault> {
-        self.restart.0.notify_one();
+        self.restart.notify_one();
         // A refresh changes nothing on the host, and a plan does not count it as a change.
         Ok(Applied::Unchanged)
     }
 }
 
-async fn run_ticks(period: Duration, restart: IntervalRestart, signal: Signal) -> Result<(), Fault> {
+async fn run_ticks(period: Duration, restart: Arc<Notify>, signal: Signal) -> Result<(), Fault> {
     let mut ticks = interval(period);
     // Missed ticks are not made up for.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -117,7 +109,7 @@ async fn run_ticks(period: Duration, restart: IntervalRestart, signal: Signal) -
             biased;
             // A refresh at the moment of a tick must not swallow the tick.
             _ = ticks.tick() => signal.tick(),
-            () = restart.0.notified() => ticks.reset(),
+            () = restart.notified() => ticks.reset(),
         }
     }
 }
@@ -128,7 +120,7 @@ fn build(params: &mut Params, _: &BuildContext<'_>) -> Result<BuiltResource, Vec
     let interval = interval.filter(|interval| *interval <= INTERVAL_MAX);
     let interval = interval
         .ok_or_else(|| vec![ParamProblem::new("interval", "must be more than 0 seconds and at most ten years")])?;
-    let resource = Arc::new(Timer { interval, restart: IntervalRestart::default() });
+    let resource = Arc::new(Timer { interval, restart: Uncompared::default() });
     Ok(BuiltResource {
         resource,
         relations: ResourceRelations { ticks: true, ..Default::default() },
@@ -156,7 +148,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_refresh_restarts_the_interval() {
-        let timer = Timer { interval: Duration::from_secs(10), restart: IntervalRestart::default() };
+        let timer = Timer { interval: Duration::from_secs(10), restart: Uncompared::default() };
         let ticks = Arc::new(Ticks::default());
         let Ok(ResourceWatch::Task(task)) = timer.watch(&Signal::without_vertex(ticks.clone(), 0)) else {
             panic!("no task")
@@ -179,7 +171,7 @@ mod tests {
 
     #[test]
     fn equal_intervals_are_equal_timers() {
-        let timer = |seconds| Timer { interval: Duration::from_secs(seconds), restart: IntervalRestart::default() };
+        let timer = |seconds| Timer { interval: Duration::from_secs(seconds), restart: Uncompared::default() };
         assert_eq!(timer(1), timer(1));
         assert_ne!(timer(1), timer(2));
     }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use mgmt_engine::resource::{
@@ -19,6 +19,8 @@ use mgmt_engine::resource::{
     ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
+
+use crate::uncompared::Uncompared;
 
 use condition::Condition;
 
@@ -36,7 +38,7 @@ struct WaitResource {
     interval: Option<Duration>,
     sensitive: bool,
     host: HostRef,
-    readiness: SharedReadiness,
+    readiness: Uncompared<Arc<Mutex<Readiness>>>,
 }
 
 /// The result of the checks so far.
@@ -61,22 +63,6 @@ impl Readiness {
         };
         let waited = before + (end - start);
         if waited < timeout { Self::Waiting { waited, last_attempt: end } } else { Self::TimedOut }
-    }
-}
-
-/// Always equal: it is not a parameter.
-#[derive(Debug, Clone, Default)]
-struct SharedReadiness(Arc<Mutex<Readiness>>);
-
-impl SharedReadiness {
-    fn lock(&self) -> MutexGuard<'_, Readiness> {
-        self.0.lock()
-    }
-}
-
-impl PartialEq for SharedReadiness {
-    fn eq(&self, _: &Self) -> bool {
-        true
     }
 }
 

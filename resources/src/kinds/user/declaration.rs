@@ -13,8 +13,9 @@ use crate::kind::{
 };
 use crate::kinds::common::account_fields;
 use crate::kinds::user::compare::{Desired, Expiry, is_own_home, primary_group};
-use crate::kinds::user::{KeysWatch, User, WantedUser, authorized_keys, password};
+use crate::kinds::user::{User, WantedUser, authorized_keys, password};
 use crate::traits::{KindTraits, Subject};
+use crate::uncompared::Uncompared;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -234,7 +235,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let warnings = damaged_key.map(|why| ParamProblem::new("authorized_keys", why.clone())).collect();
     let wanted = if absent { WantedUser::Absent } else { WantedUser::Exists(Box::new(desired)) };
     let resource =
-        User { name, wanted, owner: context.removal_owner(INFO.name), host, keys_watch: KeysWatch::default() };
+        User { name, wanted, owner: context.removal_owner(INFO.name), host, keys_watch: Uncompared::default() };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 

@@ -60,15 +60,9 @@ struct SharedFile {
     recent_edits: Mutex<EditSeries>,
 }
 
-/// The share of one part. Always equal, because it is no parameter.
+/// The share of one part.
 pub(super) struct FileShare {
     file: Arc<SharedFile>,
-}
-
-impl PartialEq for FileShare {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 impl std::fmt::Debug for FileShare {

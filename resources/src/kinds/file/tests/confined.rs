@@ -310,7 +310,7 @@ fn a_failed_sync_of_a_confined_file_is_repeated() {
     bench.write("p/a/f", "x");
     let resource = bench.resource(&[("path", "p/a/f"), ("content", "x")]);
     let any: &dyn std::any::Any = &*resource;
-    any.downcast_ref::<crate::kinds::file::FileResource>().unwrap().flags.0.sync_pending.store(true, Ordering::Relaxed);
+    any.downcast_ref::<crate::kinds::file::FileResource>().unwrap().flags.sync_pending.store(true, Ordering::Relaxed);
     let Ok(CheckResult::Drifted(repair)) = check(&resource, &CheckContext::for_cause(Cause::Drift)) else {
         panic!("no drift")
     };

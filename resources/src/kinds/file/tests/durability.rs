@@ -108,7 +108,7 @@ fn a_failed_sync_is_repeated() {
     bench.write("a", "right");
     let resource = bench.resource(&[("path", "a"), ("content", "right")]);
     let any: &dyn std::any::Any = &*resource;
-    any.downcast_ref::<crate::kinds::file::FileResource>().unwrap().flags.0.sync_pending.store(true, Ordering::Relaxed);
+    any.downcast_ref::<crate::kinds::file::FileResource>().unwrap().flags.sync_pending.store(true, Ordering::Relaxed);
     let plan = CheckContext { purpose: Purpose::Plan, ..CheckContext::for_cause(Cause::First) };
     assert_eq!(outcome_text(check(&resource, &plan)), "converged", "a plan ignores a missing sync");
     let Ok(CheckResult::Drifted(repair)) = check(&resource, &CheckContext::for_cause(Cause::Drift)) else {

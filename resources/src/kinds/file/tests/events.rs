@@ -178,7 +178,7 @@ fn swap_top(bench: &Bench, random: &mut Random) -> io::Result<()> {
 
 /// Changes the tree after a check has opened it. Any result of that check is valid, but the next one must be exact.
 fn change_during_check(bench: &Bench, tree: &mut WatchedFile, random: &mut Random) {
-    let watched = tree.resource.flags.0.tree.lock().upgrade().unwrap();
+    let watched = tree.resource.flags.tree.lock().upgrade().unwrap();
     let (sender, receiver) = std::sync::mpsc::sync_channel(0);
     *watched.interruption.lock() = Some(sender);
     let (mut epoch, checked) = (tree.epoch, &mut *tree);
@@ -202,7 +202,7 @@ fn first_wrong_check(seed: u64, mutant: Option<TreeMutant>) -> Option<String> {
     let (mut bench, mut random) = (Bench::new(), Random::new(seed));
     let mut tree = random_tree(&mut bench, &mut random);
     if let Some(mutant) = mutant {
-        tree.resource.flags.0.tree.lock().upgrade().unwrap().mutant.set(mutant).unwrap();
+        tree.resource.flags.tree.lock().upgrade().unwrap().mutant.set(mutant).unwrap();
     }
     for round in 0..40 {
         for _ in 0..random.pick(&[0, 1, 1, 2, 3, 8]) {

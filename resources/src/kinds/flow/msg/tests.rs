@@ -30,7 +30,7 @@ fn msg(directory: &std::path::Path) -> Msg {
         syslog: false,
         sensitive: false,
         sockets: LogSockets { journal: directory.join("journal"), syslog: directory.join("syslog") },
-        sent: SentFlag::default(),
+        sent: Uncompared::default(),
     }
 }
 

@@ -7,13 +7,14 @@ use std::time::Duration;
 use mgmt_host::HostRef;
 use mgmt_host::system::paths::normalize_path;
 
+use super::WaitResource;
 use super::condition::Condition;
-use super::{SharedReadiness, WaitResource};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::download::probe::HttpProbe;
 use crate::traits::{CreatedPaths, Identity, KindTraits, Sharing};
+use crate::uncompared::Uncompared;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,7 +112,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         interval: Some(params.duration("interval").unwrap_or(DEFAULT_INTERVAL)).filter(|time| !time.is_zero()),
         sensitive: context.sensitive,
         host: HostRef(Arc::clone(context.host)),
-        readiness: SharedReadiness::default(),
+        readiness: Uncompared::default(),
     });
     let only_polled = resource.interval.is_some() && !matches!(resource.condition, Condition::Path(_));
     let relations = ResourceRelations { wants, only_polled, ..ResourceRelations::default() };

@@ -36,6 +36,7 @@ use mgmt_host::safety::undo::NO_UNDO;
 use mgmt_host::safety::undo::room::{BackupMethod, BackupRoom};
 use mgmt_host::system::accounts::editing::{PlannedAccount, fail_or_unknown};
 use mgmt_host::system::checksum::{Checksum, ChecksumCache, FileStamp, short_digest};
+use mgmt_host::system::files::if_present;
 use mgmt_host::system::paths::resolver;
 
 use crate::kinds::common::file_names::list_names;
@@ -276,11 +277,8 @@ impl Archive {
 
     /// Opens the archive; `None` if it does not exist.
     fn open(&self) -> Result<Option<File>, Fault> {
-        let file = match resolver::open_file(&self.source) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Fault::path("read the archive", &self.source, error)),
-        };
+        let fault = |error: io::Error| Fault::path("read the archive", &self.source, error);
+        let Some(file) = if_present(resolver::open_file(&self.source)).map_err(fault)? else { return Ok(None) };
         match file.metadata() {
             Ok(metadata) if metadata.is_file() => Ok(Some(file)),
             Ok(_) => Err(Fault::path("read the archive", &self.source, "it is not a regular file")),

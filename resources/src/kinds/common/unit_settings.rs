@@ -22,23 +22,27 @@ impl UnitSettings {
         Self(specifiers.iter().fold(text, |text, (specifier, value)| text.replace(specifier, value)))
     }
 
-    fn values(&self, key: &'static str) -> impl Iterator<Item = &str> {
-        let settings = self.0.lines().filter_map(|line| line.split_once('='));
-        settings.filter(move |(name, _)| name.trim() == key).map(|(_, value)| value.trim())
-    }
-
     pub(crate) fn environment_files(&self) -> impl Iterator<Item = PathBuf> {
-        self.values("EnvironmentFile").filter_map(absolute_path)
+        values_of(&self.0, "EnvironmentFile").filter_map(absolute_path)
     }
 
     /// What the unit needs until it has stopped.
     pub(crate) fn in_use(&self) -> Vec<DependencyKey> {
-        let commands = ["ExecStart", "ExecStop", "ExecStopPost"].into_iter().flat_map(|key| self.values(key));
-        let words = commands.flat_map(str::split_whitespace).chain(self.values("WorkingDirectory"));
+        let commands = ["ExecStart", "ExecStop", "ExecStopPost"].into_iter().flat_map(|key| values_of(&self.0, key));
+        let words = commands.flat_map(str::split_whitespace).chain(values_of(&self.0, "WorkingDirectory"));
         let paths = words.filter_map(absolute_path).chain(self.environment_files()).map(DependencyKey::Path);
-        let users = self.values("User").map(|name| DependencyKey::User(name.to_owned()));
-        paths.chain(users).chain(self.values("Group").map(|name| DependencyKey::Group(name.to_owned()))).collect()
+        let users = values_of(&self.0, "User").map(|name| DependencyKey::User(name.to_owned()));
+        paths
+            .chain(users)
+            .chain(values_of(&self.0, "Group").map(|name| DependencyKey::Group(name.to_owned())))
+            .collect()
     }
+}
+
+/// The values of a key in the text of a unit file.
+pub(crate) fn values_of<'u>(unit: &'u str, key: &'u str) -> impl Iterator<Item = &'u str> {
+    let pairs = unit.lines().filter_map(|line| line.split_once('='));
+    pairs.filter(move |(name, _)| name.trim() == key).map(|(_, value)| value.trim())
 }
 
 /// The environment files that the text of a unit or drop-in names.

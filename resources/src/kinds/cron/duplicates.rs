@@ -17,6 +17,7 @@ use mgmt_host::system::watches::FileWatchGuard;
 use mgmt_host::{HostRef, Machine};
 use parking_lot::Mutex;
 
+use crate::kinds::common::unit_settings::values_of;
 use crate::kinds::cron::crontab_entry::{ANSIBLE_MARKER, CRONTAB_BYTES_MAX, JobLine, OWN_MARKER, is_variable};
 
 /// The directories with the crontabs of users: on Debian, on Red Hat, and on SUSE.
@@ -178,21 +179,15 @@ impl DuplicateSearch {
             paths.find(|path| path.exists()).map(|path| read(&path)).unwrap_or_default()
         };
         let usual_name = format!("{}.service", timer.trim_end_matches(".timer"));
-        let service = unit(settings(&unit(timer), "Unit").last().unwrap_or(&usual_name));
+        let service = unit(values_of(&unit(timer), "Unit").last().unwrap_or(&usual_name));
         let is_command = |line: &str| {
             let line = line.trim_start_matches(['-', '+']).replace("%%", "%").replace("$$", "$");
             let in_shell = line.split_once("sh -c ").map(|(_, script)| script.trim_matches(['"', '\'']));
             self.matches(&line) || in_shell.is_some_and(|script| self.matches(script))
         };
-        settings(&service, "User").last().unwrap_or("root") == self.user
-            && settings(&service, "ExecStart").any(is_command)
+        values_of(&service, "User").last().unwrap_or("root") == self.user
+            && values_of(&service, "ExecStart").any(is_command)
     }
-}
-
-/// The values of a key in a unit file.
-fn settings<'u>(unit: &'u str, key: &'u str) -> impl Iterator<Item = &'u str> {
-    let pairs = unit.lines().filter_map(|line| line.split_once('='));
-    pairs.filter(move |(name, _)| name.trim() == key).map(|(_, value)| value.trim())
 }
 
 pub(super) fn after_fields(line: &str, count: usize) -> &str {

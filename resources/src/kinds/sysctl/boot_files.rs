@@ -8,6 +8,7 @@ use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::files::if_present;
 
 use crate::kinds::sysctl::key::{FILE_PREFIX, SysctlKey, same_words};
 
@@ -67,13 +68,10 @@ pub(super) fn find_conflict(
 fn later_files(root: &Path, name: &str) -> Result<Vec<PathBuf>, Fault> {
     let mut files = BTreeMap::new();
     for directory in DIRECTORIES.map(|directory| root.join(directory)) {
-        let entries = match fs::read_dir(&directory) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            Err(error) => return Err(Fault::path("read", &directory, error)),
-        };
+        let fault = |error| Fault::path("read", &directory, error);
+        let Some(entries) = if_present(fs::read_dir(&directory)).map_err(fault)? else { continue };
         for entry in entries.take(FILES_MAX) {
-            let entry = entry.map_err(|error| Fault::path("read", &directory, error))?;
+            let entry = entry.map_err(fault)?;
             let file_name = entry.file_name().to_string_lossy().into_owned();
             let is_later = file_name.as_str() > name && file_name.ends_with(".conf");
             // Each of the files that mgmt writes sets only its own parameter.

@@ -3,12 +3,13 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, ErrorKind, Read as _};
+use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
 
 use super::database::FILE_BYTES_MAX;
+use crate::system::files::if_present;
 
 /// The file with the passwords.
 pub const SHADOW_FILE: &str = "/etc/shadow";
@@ -58,11 +59,7 @@ pub struct ShadowEntry {
 /// The entry of a user; `None` if there is none.
 pub fn read_entry(path: &Path, user: &str) -> Result<Option<ShadowEntry>, Fault> {
     let fault = |error| Fault::path("read", path, error);
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(fault(error)),
-    };
+    let Some(file) = if_present(File::open(path)).map_err(fault)? else { return Ok(None) };
     if file.metadata().map_err(fault)?.len() > FILE_BYTES_MAX {
         return Err(Fault::path("read", path, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
     }

@@ -1,10 +1,14 @@
 //! Reads and writes the extended attributes that decide about access. Must not know what their values mean.
+//!
+//! The calls for descriptors refuse one with `O_PATH`. Its path in `/proc` leads to the entry itself, even to a link.
 
 use std::fmt;
-use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::os::fd::BorrowedFd;
 
 use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
 use rustix::io::Errno;
+
+use crate::system::files::writers::link_to;
 
 /// The kernel's limit.
 const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -30,7 +34,7 @@ impl SecurityAttribute {
 
     pub fn read(self, entry: BorrowedFd<'_>) -> Result<Vec<u8>, Errno> {
         let mut value = vec![0; VALUE_BYTES_MAX];
-        match getxattr(path_of(entry), self.name(), &mut value[..]) {
+        match getxattr(link_to(&entry), self.name(), &mut value[..]) {
             Err(Errno::NODATA) => Ok(Vec::new()),
             length => Ok(value[..length?].to_vec()),
         }
@@ -38,18 +42,13 @@ impl SecurityAttribute {
 
     pub fn write(self, entry: BorrowedFd<'_>, value: &[u8]) -> Result<(), Errno> {
         if !value.is_empty() {
-            return setxattr(path_of(entry), self.name(), value, XattrFlags::empty());
+            return setxattr(link_to(&entry), self.name(), value, XattrFlags::empty());
         }
-        match removexattr(path_of(entry), self.name()) {
+        match removexattr(link_to(&entry), self.name()) {
             Err(Errno::NODATA) => Ok(()),
             result => result,
         }
     }
-}
-
-/// The calls for descriptors refuse one with `O_PATH`. This path leads to the entry itself, also if that is a link.
-fn path_of(entry: BorrowedFd<'_>) -> String {
-    format!("/proc/self/fd/{}", entry.as_raw_fd())
 }
 
 impl fmt::Display for SecurityAttribute {

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use mgmt_engine::resource::Fault;
 
 use crate::machine::Machine;
-use crate::system::files::writers::OtherProcess;
-use crate::system::files::writers::lock_holder;
+use crate::system::files::if_present;
+use crate::system::files::writers::{OtherProcess, lock_holder};
 use crate::system::packages::command;
 use crate::system::packages::file_cache::{FileCache, FileSetVersion};
 use crate::system::packages::model::CurrentPackageState;
@@ -168,13 +168,10 @@ fn native_architecture() -> &'static str {
 
 /// The text of a file; `None` if it does not exist.
 fn read_text(path: &Path, bytes_max: u64) -> Result<Option<String>, Fault> {
-    let file = match fs::File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Fault::path("read", path, error)),
-    };
+    let fault = |error: io::Error| Fault::path("read", path, error);
+    let Some(file) = if_present(fs::File::open(path)).map_err(fault)? else { return Ok(None) };
     let mut bytes = Vec::new();
-    file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| Fault::path("read", path, error))?;
+    file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(fault)?;
     if bytes.len() as u64 > bytes_max {
         return Err(Fault::path("read", path, format!("it has more than {bytes_max} bytes")));
     }
@@ -184,11 +181,8 @@ fn read_text(path: &Path, bytes_max: u64) -> Result<Option<String>, Fault> {
 /// The files with changes that dpkg has not merged into `status` yet, in order.
 fn pending_updates(directory: &Path) -> Result<Vec<PathBuf>, Fault> {
     let directory = directory.join("updates");
-    let entries = match fs::read_dir(&directory) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(Fault::path("read", &directory, error)),
-    };
+    let entries = if_present(fs::read_dir(&directory)).map_err(|error| Fault::path("read", &directory, error))?;
+    let Some(entries) = entries else { return Ok(Vec::new()) };
     // Files with other names than numbers are incomplete.
     let is_complete =
         |path: &PathBuf| path.file_name().is_some_and(|name| name.as_encoded_bytes().iter().all(u8::is_ascii_digit));

@@ -32,7 +32,7 @@ const MEMBERS_MAX: usize = 1_000;
 const LONG_WARNING_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The queue of requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct TransactionQueue {
     state: Mutex<QueueState>,
     request_added: Notify,
@@ -62,18 +62,6 @@ struct ChangeRequest {
 }
 
 type ChangeReply = Result<Option<PackageResult>, Fault>;
-
-impl Default for TransactionQueue {
-    fn default() -> Self {
-        Self {
-            state: Mutex::default(),
-            request_added: Notify::new(),
-            files: files::FilesUnderway::default(),
-            tool: tokio::sync::Mutex::default(),
-            running: latest::Sender::new(None),
-        }
-    }
-}
 
 /// Belongs to the task that handles requests. If the task panics, pending requests fail, and the next one starts a new
 /// task.

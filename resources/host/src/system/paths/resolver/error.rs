@@ -1,6 +1,5 @@
 //! Why a path cannot be opened, and the message for a link that is not followed.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -41,7 +40,13 @@ impl From<ResolveError> for io::Error {
 }
 
 /// A symbolic link that belongs neither to a trusted user nor to the owner of its target.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{}. mgmt does not follow such a link: remove it or, if you want it followed, run `chown -h root {}` (or set \
+     `owner: root` if the site declares it). Then apply again, or run `mgmt recheck`",
+    self.description(),
+    shown(&self.link)
+)]
 pub struct UntrustedLink {
     pub link: PathBuf,
     pub owner: u32,
@@ -72,20 +77,6 @@ impl UntrustedLink {
     /// The fault of a resource that has changed nothing, because `path` leads through the link.
     pub fn fault(&self, path: &Path) -> Fault {
         Fault::path("reach", path, self.to_string()).untouched()
-    }
-}
-
-impl std::error::Error for UntrustedLink {}
-
-impl fmt::Display for UntrustedLink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}. mgmt does not follow such a link: remove it or, if you want it followed, run `chown -h root {}` (or set \
-             `owner: root` if the site declares it). Then apply again, or run `mgmt recheck`",
-            self.description(),
-            shown(&self.link)
-        )
     }
 }
 

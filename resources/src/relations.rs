@@ -465,7 +465,6 @@ pub struct WrittenContents(pub Arc<dyn WholeContents>);
 pub struct EditedFile {
     /// The file, normalised.
     pub path: PathBuf,
-    /// The part.
     pub part: Arc<dyn FilePart>,
     /// The graph sets it if another resource has sensitive contents in the file.
     pub has_secrets: Arc<OnceLock<()>>,

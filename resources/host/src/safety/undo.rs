@@ -144,7 +144,6 @@ impl UndoStore {
         *self.limits.lock()
     }
 
-    /// Sets the limits.
     pub fn set_limits(&self, limits: UndoLimits) {
         *self.limits.lock() = limits;
     }

@@ -162,7 +162,6 @@ struct FailedCommand {
 
 type GetentCache = BTreeMap<(GetentTable, String), (Instant, Option<String>)>;
 
-/// A table of `getent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum GetentTable {
     Users,

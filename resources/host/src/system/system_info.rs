@@ -126,7 +126,6 @@ impl HostRoot<'_> {
     }
 }
 
-/// Parses the text of `os-release`.
 fn parse_os_release(text: &str) -> OsRelease {
     let value = |key: &str| {
         let assigned = |line: &str| line.trim().strip_prefix(key)?.strip_prefix('=').map(unquote);

@@ -39,7 +39,6 @@ pub(super) struct RawMember {
     pub(super) modified: Option<i64>,
 }
 
-/// The type of a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum MemberType {
     #[default]

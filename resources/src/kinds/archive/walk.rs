@@ -54,7 +54,6 @@ impl EntryStatus {
     }
 }
 
-/// An entry of a tree.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TreeEntry<'a> {
     pub(super) parent: BorrowedFd<'a>,

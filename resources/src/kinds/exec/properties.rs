@@ -41,7 +41,6 @@ const UNLIMITED: u64 = u64::MAX;
 /// The most typing mistakes with which a name is still recognised for a hint.
 const TYPOS_MAX: usize = 3;
 
-/// The format of a value.
 #[derive(Debug, Clone, Copy)]
 enum ValueFormat {
     Bytes,
@@ -66,7 +65,6 @@ pub(super) enum ScopeSetting {
     OomScore(i32),
 }
 
-/// Parses a name and its value.
 pub(super) fn parse(name: &str, value: &str) -> Result<ScopeSetting, String> {
     let Some((known, format)) = SCOPE_PROPERTIES.iter().find(|(known, _)| *known == name) else {
         return Err(unknown_property_message(name));

@@ -66,7 +66,6 @@ impl OwnerIds {
     }
 }
 
-/// The permission bits in `stat`.
 pub(super) const fn permission_bits(stat: &Stat) -> u32 {
     stat.st_mode & 0o7777
 }

@@ -196,7 +196,6 @@ fn check_writable(directory: &OwnedFd) -> Result<(), Errno> {
     accessat(directory, c".", Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)
 }
 
-/// The fault for a missing parent directory.
 pub(super) fn missing_parent_fault(desired: &FileSpec, directory: &Path) -> Fault {
     Fault::missing_directory(&desired.path, directory)
 }

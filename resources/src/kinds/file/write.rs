@@ -29,7 +29,6 @@ use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
 use crate::kinds::file::stale_temp;
 use edit_basis::EditBasis;
 
-/// A new version of a file.
 pub(super) struct NewFileVersion<'a> {
     pub(super) stream: Option<&'a ContentStream<'a>>,
     /// Final permission bits.

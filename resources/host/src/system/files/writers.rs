@@ -26,7 +26,6 @@ const SILENCE_TIME: Duration = Duration::from_secs(30);
 /// a writer counts only if it outlasts these delays.
 const CLOSING_DELAYS: [Duration; 3] = [Duration::from_micros(200), Duration::from_millis(1), Duration::from_millis(4)];
 
-/// A process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherProcess {
     /// Its number; 0 if it is in another namespace.

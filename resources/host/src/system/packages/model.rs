@@ -35,7 +35,6 @@ pub enum DesiredPackageState {
     AnyRelease(String),
 }
 
-/// The current state of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CurrentPackageState {
     /// The installed version; `None` if the package is not installed.

@@ -31,7 +31,6 @@ const MEMBERS_MAX: usize = 1_000;
 /// A transaction that takes long is reported at this interval.
 const LONG_WARNING_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The queue of requests.
 #[derive(Debug, Default)]
 pub(super) struct TransactionQueue {
     state: Mutex<QueueState>,

@@ -31,7 +31,6 @@ pub struct MountTableEntry {
     pub point: PathBuf,
     pub source: String,
     pub fstype: String,
-    /// The options of the mount.
     pub mount_options: Vec<String>,
     /// The options of the file system.
     pub filesystem_options: Vec<String>,

@@ -601,7 +601,6 @@ impl WatchRegistry {
 
 pub(super) type FollowedId = u64;
 
-/// A path that is followed.
 #[derive(Debug)]
 pub(super) struct FollowedPath {
     pub(super) path: PathBuf,

@@ -41,7 +41,6 @@ pub(super) enum WatchProblem {
     Remote,
 }
 
-/// A directory.
 #[derive(Debug)]
 pub(super) struct DirectoryNode {
     pub(super) parent: NodeId,
@@ -74,7 +73,6 @@ struct NodeEntry {
     child: NodeId,
 }
 
-/// A subscription.
 #[derive(Debug)]
 struct PathSubscription {
     signal: Signal,

@@ -26,7 +26,6 @@ pub(super) struct LogMessage<'a> {
     pub(super) fields: &'a BTreeMap<String, String>,
 }
 
-/// Sends a message to journald.
 pub(super) async fn send_to_journald(socket: &Path, message: &LogMessage<'_>) -> io::Result<()> {
     send_truncated(socket, message.body, |body| encode_journald(message, body)).await
 }

@@ -376,9 +376,6 @@ impl BootstrapElection {
 
     /// Decides the next actions from the current state.
     fn advance(&mut self, now: Moment, actions: &mut Vec<ElectionAction>) {
-        if self.finished {
-            return;
-        }
         if let Some((mesh, since)) = &self.invitation {
             match self.decide_join(mesh, *since, now) {
                 Some(result) => {

@@ -200,7 +200,7 @@ impl MeshEventFollower {
 
     /// Sends the past events of all hosts, sorted by time.
     async fn send_past_events(&self) -> Result<(), ReaderGone> {
-        let own = self.own_past_events();
+        let mut all = self.own_past_events();
         let mut queries = JoinSet::new();
         for (id, host, replica) in self
             .members()
@@ -213,7 +213,6 @@ impl MeshEventFollower {
                 (host, result.unwrap_or_else(|_| Err(QueryError::NoAnswer("timeout".to_owned()))))
             });
         }
-        let mut all = own;
         while let Some(result) = queries.join_next().await {
             match result {
                 Ok((host, Ok((events, position)))) => {
@@ -269,7 +268,7 @@ impl MeshEventFollower {
 
     /// Follows all other members until the reader is gone.
     async fn follow_members(self, mut tasks: JoinSet<()>) {
-        let mut followers: BTreeMap<RaftId, (String, AbortHandle)> = BTreeMap::new();
+        let mut followers: BTreeMap<RaftId, AbortHandle> = BTreeMap::new();
         let mut hosts: Option<BTreeSet<String>> = None;
         let mut own_node = std::sync::Weak::new();
         while !self.lines.is_closed() {
@@ -278,7 +277,7 @@ impl MeshEventFollower {
                 // After a new start of this member, the old replica cannot be used any more.
                 let node = self.mesh.node().as_ref().map(Arc::downgrade).unwrap_or_default();
                 if !std::mem::replace(&mut own_node, node).ptr_eq(&own_node) {
-                    std::mem::take(&mut followers).into_values().for_each(|(_, task)| task.abort());
+                    std::mem::take(&mut followers).into_values().for_each(|task| task.abort());
                 }
                 let current: BTreeSet<_> = members
                     .values()
@@ -289,17 +288,16 @@ impl MeshEventFollower {
                     return;
                 }
                 hosts = Some(current);
-                followers.retain(|id, (_, task)| {
+                followers.retain(|id, task| {
                     members.contains_key(id) || {
                         task.abort();
                         false
                     }
                 });
                 for (id, host) in members {
-                    followers.entry(id).or_insert_with(|| {
-                        let task = tasks.spawn(self.clone().follow_member(replica.clone(), id, host.clone()));
-                        (host, task)
-                    });
+                    followers
+                        .entry(id)
+                        .or_insert_with(|| tasks.spawn(self.clone().follow_member(replica.clone(), id, host)));
                 }
             }
             tokio::select! {

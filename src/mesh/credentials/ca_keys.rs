@@ -331,7 +331,7 @@ impl CaKeyManager {
     async fn delete_key(&self) {
         let keyring = self.keyring.clone();
         match run_blocking(move || keyring.delete_ca_key().map_err(CaUpdateError::from)).await {
-            Ok(_) => tracing::info!("mesh: this host is not a master; deleted its copy of the CA key"),
+            Ok(()) => tracing::info!("mesh: this host is not a master; deleted its copy of the CA key"),
             Err(why) => tracing::error!("mesh: cannot delete the CA key: {why}"),
         }
     }

@@ -114,15 +114,14 @@ impl Keyring {
         Ok(())
     }
 
-    /// Removes the CA key. Returns whether there was one.
+    /// Removes the CA key.
     ///
     /// # Errors
     /// The file cannot be removed. The key is no longer used all the same.
-    pub fn delete_ca_key(&self) -> io::Result<bool> {
+    pub fn delete_ca_key(&self) -> io::Result<()> {
         let _lock = self.change_lock.lock();
-        let had_key = self.current.lock().ca.take().is_some();
-        self.mesh_dir.remove(StateFile::CaKey)?;
-        Ok(had_key)
+        self.current.lock().ca = None;
+        self.mesh_dir.remove(StateFile::CaKey)
     }
 
     /// Makes a saved token name the newest CA. Its id and secret do not change.

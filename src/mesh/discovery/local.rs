@@ -300,7 +300,7 @@ impl LocalDiscovery {
                 DiscoveryDecision::Refuse(why) => return Ok(DiscoveryResult::Refuse(why)),
                 // The founder has an identity already, and is announced in a moment.
                 DiscoveryDecision::Wait { .. } if self.try_bootstrap_lock()?.is_none() => poll = BOOTSTRAP_POLL,
-                DiscoveryDecision::Wait { why, .. } => {
+                DiscoveryDecision::Wait { why } => {
                     if reported != why {
                         report(&why);
                         reported = why;

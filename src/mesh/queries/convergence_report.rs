@@ -24,12 +24,6 @@ pub type ExchangeProgressFn = Box<dyn Fn() -> Option<ExchangeProgress> + Send + 
 #[derive(Default)]
 pub struct ExchangeProbe(OnceLock<ExchangeProgressFn>);
 
-impl std::fmt::Debug for ExchangeProbe {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Exchanged")
-    }
-}
-
 impl ExchangeProbe {
     /// Sets the probe. Only the first call counts, because a run has one exchange.
     pub fn set_probe(&self, probe: ExchangeProgressFn) {

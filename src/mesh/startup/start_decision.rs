@@ -88,8 +88,6 @@ pub enum StartDecision {
     ///
     /// [`LocalDiscovery::discover`]: crate::discovery::local::LocalDiscovery::discover
     Wait {
-        /// The hosts; any of them is enough.
-        hosts: Vec<String>,
         /// The reason, as a sentence.
         why: String,
     },
@@ -140,7 +138,7 @@ pub fn decide_start(facts: &StartFacts) -> StartDecision {
             usage_error("--admit-for needs --expect: to let hosts join an existing mesh, use `mgmt token create`")
         }
         (false, None) => decide_seed_join(facts),
-        (true, None) if flags.token.is_some() => decide_local_join(facts),
+        (true, None) if let Some(token) = &flags.token => decide_local_join(facts, token),
         (true, None)
             if *graph == GraphMeshUse::NoMeshUse
                 && flags.given_flag.is_none()
@@ -286,11 +284,10 @@ fn local_seed_member(facts: &StartFacts) -> Option<&Announcement> {
 }
 
 /// Joins with a token but without seeds: finds a running host of that cluster on this machine.
-fn decide_local_join(facts: &StartFacts) -> StartDecision {
-    let token = match &facts.flags.token {
-        Some(Ok(text)) => text,
-        Some(Err(why)) => return StartDecision::Refuse(Failure::new(Exit::CannotCreate, why)),
-        None => return decide_local(facts),
+fn decide_local_join(facts: &StartFacts, token: &Result<String, String>) -> StartDecision {
+    let token = match token {
+        Ok(text) => text,
+        Err(why) => return StartDecision::Refuse(Failure::new(Exit::CannotCreate, why)),
     };
     let cluster = match token.parse::<JoinToken>() {
         Ok(token) => token.cluster,
@@ -312,7 +309,7 @@ fn decide_local(facts: &StartFacts) -> StartDecision {
         DiscoveryDecision::Resume => StartDecision::Resume { bootstrap: None },
         DiscoveryDecision::CreateMesh => StartDecision::CreateMesh,
         DiscoveryDecision::Join(member) => StartDecision::JoinLocal(member),
-        DiscoveryDecision::Wait { hosts, why } => StartDecision::Wait { hosts, why },
+        DiscoveryDecision::Wait { why } => StartDecision::Wait { why },
         DiscoveryDecision::Refuse(why) => StartDecision::Refuse(Failure::new(Exit::NotAllowed, why)),
     }
 }

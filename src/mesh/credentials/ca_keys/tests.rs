@@ -99,9 +99,9 @@ fn a_received_key_is_saved_and_can_sign() {
     for keyring in [&member, &reloaded] {
         assert_eq!(keyring.ca().unwrap().certificate(), bootstrap_host.ca().unwrap().certificate());
     }
-    assert!(member.delete_ca_key().unwrap());
+    member.delete_ca_key().unwrap();
     assert!(member.ca().is_none() && mesh_dir.load(StateFile::CaKey).unwrap().is_none());
-    assert!(!member.delete_ca_key().unwrap());
+    member.delete_ca_key().unwrap();
 }
 
 #[test]

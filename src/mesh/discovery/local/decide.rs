@@ -40,10 +40,8 @@ pub enum DiscoveryDecision {
     CreateMesh,
     /// Join this member.
     Join(Announcement),
-    /// Wait until one of these hosts runs.
+    /// Wait until a host that can admit this one runs.
     Wait {
-        /// The hosts; any of them is enough.
-        hosts: Vec<String>,
         /// The reason, as a sentence.
         why: String,
     },
@@ -82,7 +80,7 @@ pub fn decide_discovery(local_hosts: &LocalHosts) -> DiscoveryDecision {
              `mgmt token create`)",
             host_list(&hosts)
         );
-        return DiscoveryDecision::Wait { hosts, why };
+        return DiscoveryDecision::Wait { why };
     }
     if with_identity.is_empty() || *new_cluster {
         return DiscoveryDecision::CreateMesh;
@@ -95,7 +93,7 @@ pub fn decide_discovery(local_hosts: &LocalHosts) -> DiscoveryDecision {
         host_list(&hosts),
         commands.join(" or ")
     );
-    DiscoveryDecision::Wait { hosts, why }
+    DiscoveryDecision::Wait { why }
 }
 
 /// A list of hosts for a message.

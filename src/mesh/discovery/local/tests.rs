@@ -74,7 +74,7 @@ fn decisions_of_a_host_without_seeds() {
                 DiscoveryDecision::Resume => "resume".to_owned(),
                 DiscoveryDecision::CreateMesh => "found".to_owned(),
                 DiscoveryDecision::Join(other) => format!("join {}", other.host),
-                DiscoveryDecision::Wait { why, .. } => format!("wait: {why}"),
+                DiscoveryDecision::Wait { why } => format!("wait: {why}"),
                 DiscoveryDecision::Refuse(why) => format!("refuse: {why}"),
             };
         writeln!(output, "{name}: {decision}").unwrap();

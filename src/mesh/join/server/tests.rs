@@ -412,7 +412,8 @@ async fn many_hosts_can_join_at_once_with_one_token() {
 async fn a_member_without_the_ca_key_refers_to_the_masters() {
     let (mesh, key) = (TestMesh::new().await, KeyPair::generate().unwrap());
     let token = mesh.token(|_| {}).await;
-    assert!(mesh.server.keyring.delete_ca_key().unwrap());
+    assert!(mesh.server.keyring.ca().is_some());
+    mesh.server.keyring.delete_ca_key().unwrap();
     let error = mesh.join(&token, "web1", 7, &key).await.unwrap_err();
     assert!(error.to_string().contains("knows no master"), "{error}");
     let peer = PeerRecord {

@@ -75,7 +75,7 @@ fn describe(start: StartDecision) -> String {
         StartDecision::JoinLocal(other) => format!("join {} with {}", other.host, &other.token.unwrap()[..9]),
         StartDecision::JoinSeeds { seeds, token } => format!("join cluster {} at {}", token.cluster.0, seeds[0]),
         StartDecision::Bootstrap(all) => format!("found together: {}, at {}", all.expect, all.seeds[0]),
-        StartDecision::Wait { why, .. } => format!("wait: {why}"),
+        StartDecision::Wait { why } => format!("wait: {why}"),
         StartDecision::AwaitJoin { why } => format!("await a join: {why}"),
         StartDecision::Refuse(failure) => format!("exit {}: {failure}", failure.exit as u8),
     }

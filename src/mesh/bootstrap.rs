@@ -168,7 +168,7 @@ impl<N: BootstrapNetwork, V: BootstrapListener> Bootstrap<'_, N, V> {
                     }
                     ElectionAction::Answer { request_id, answer } => {
                         if let Some(request) = pending_answers.remove(&request_id) {
-                            (request.answer)(self.seal(&request.keying_material, &answer));
+                            (request.answer)(seal(&self.config.secret, &request.keying_material, &answer));
                         }
                     }
                     ElectionAction::SaveVote(candidate) => {
@@ -228,10 +228,6 @@ impl<N: BootstrapNetwork, V: BootstrapListener> Bootstrap<'_, N, V> {
                 ElectionEvent::Tick
             }
         }
-    }
-
-    fn seal(&self, keying_material: &KeyingMaterial, answer: &BootstrapAnswer) -> Bytes {
-        seal(&self.config.secret, keying_material, answer)
     }
 }
 

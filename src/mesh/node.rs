@@ -34,7 +34,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use crate::bootstrap::BootstrapConfig;
-use crate::credentials::ca_keys::{self, CaKeySender};
+use crate::credentials::ca_keys::CaKeySender;
 use crate::credentials::keyring::Keyring;
 use crate::credentials::member_credentials::CredentialsError;
 use crate::discovery::seeds::Seed;
@@ -379,14 +379,6 @@ impl Node {
             LeaderResponse::No(why) => Err(why),
             LeaderResponse::Yes | LeaderResponse::Alone | LeaderResponse::Seen(_) => Ok(()),
         }
-    }
-
-    /// Asks the leader to create a new certificate authority.
-    ///
-    /// # Errors
-    /// The reason why there is no new CA.
-    pub async fn rotate_ca(&self) -> Result<(), String> {
-        ca_keys::request_ca_rotation(&self.replica).await
     }
 
     /// Whether the local registry contains this member. A host that has left may stay in the Raft group for a while; it

@@ -134,19 +134,6 @@ pub enum BackupError {
     Decode(#[from] DecodeError),
 }
 
-/// A writer that computes a checksum.
-struct ChecksumWriter<W> {
-    inner: W,
-    checksum: Sha256,
-}
-
-impl<W: Write> ChecksumWriter<W> {
-    fn write_hashed(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.checksum.update(bytes);
-        self.inner.write_all(bytes)
-    }
-}
-
 /// Saves the local state of this member, which may be behind others; the header has its revision. The store keeps
 /// applying commands meanwhile. Blocks on disk access. An existing file is replaced only if the new one is complete.
 ///
@@ -181,19 +168,23 @@ pub fn save(
 }
 
 fn write_content(header: &BackupHeader, keyspace: &Keyspace, file: &mut File) -> io::Result<()> {
-    let mut writer = ChecksumWriter { inner: BufWriter::new(file), checksum: Sha256::new() };
+    let mut writer = BufWriter::new(file);
+    let mut checksum = Sha256::new();
+    let mut write_hashed = |bytes: &[u8]| {
+        checksum.update(bytes);
+        writer.write_all(bytes)
+    };
     let mut line = serde_json::to_vec(header).map_err(io::Error::other)?;
     line.push(b'\n');
-    writer.write_hashed(&line)?;
+    write_hashed(&line)?;
     let mut frozen = FrozenStore::new(keyspace);
     while let Some(chunk) = frozen.next_chunk() {
-        writer.write_hashed(&u32::try_from(chunk.len()).map_err(io::Error::other)?.to_le_bytes())?;
-        writer.write_hashed(&chunk)?;
+        write_hashed(&u32::try_from(chunk.len()).map_err(io::Error::other)?.to_le_bytes())?;
+        write_hashed(&chunk)?;
     }
-    writer.write_hashed(&0_u32.to_le_bytes())?;
-    let ChecksumWriter { mut inner, checksum } = writer;
-    inner.write_all(&checksum.finalize())?;
-    inner.flush()
+    write_hashed(&0_u32.to_le_bytes())?;
+    writer.write_all(&checksum.finalize())?;
+    writer.flush()
 }
 
 /// Reads the chunks of a backup and computes the checksum.

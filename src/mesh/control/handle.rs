@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::state::{Mesh, MeshState};
 
 /// A handle to a mesh that may start later. Clones share it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct MeshHandle(Arc<watch::Sender<MeshSlot>>);
 
 /// What is known of the mesh.
@@ -45,12 +45,6 @@ impl NoMesh {
     }
 }
 
-impl Default for MeshHandle {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl std::fmt::Debug for MeshHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Link")
@@ -61,7 +55,7 @@ impl MeshHandle {
     /// A handle for which nothing is decided yet.
     #[must_use]
     pub fn new() -> Self {
-        Self(Arc::new(watch::Sender::new(MeshSlot::Undecided)))
+        Self::default()
     }
 
     /// The handle that the host extensions contain. Without one, a new handle that stays undecided.

@@ -1,6 +1,6 @@
 //! The commands of this host that run under `mgmt lock`. They would end with the agent, so its handover waits for them.
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
 struct Commands {
@@ -20,13 +20,9 @@ pub(super) struct LockedCommand<'a> {
 }
 
 impl LockedCommands {
-    fn commands(&self) -> MutexGuard<'_, Commands> {
-        self.0.lock()
-    }
-
     /// `None` once the handover has begun.
     pub(super) fn admit<'a>(&'a self, lock: &'a str) -> Option<LockedCommand<'a>> {
-        let mut commands = Some(self.commands()).filter(|commands| !commands.is_closed)?;
+        let mut commands = Some(self.0.lock()).filter(|commands| !commands.is_closed)?;
         commands.locks.push(lock.to_owned());
         Some(LockedCommand { all: self, lock })
     }
@@ -36,7 +32,7 @@ impl LockedCommands {
     /// # Errors
     /// The lock of a command that runs. `other_work` is not called then.
     pub fn close_unless<T>(&self, other_work: impl FnOnce() -> Option<T>) -> Result<Option<T>, String> {
-        let mut commands = self.commands();
+        let mut commands = self.0.lock();
         if let Some(lock) = commands.locks.first() {
             return Err(lock.clone());
         }
@@ -48,7 +44,7 @@ impl LockedCommands {
 
 impl Drop for LockedCommand<'_> {
     fn drop(&mut self) {
-        let locks = &mut self.all.commands().locks;
+        let locks = &mut self.all.0.lock().locks;
         if let Some(position) = locks.iter().position(|lock| lock == self.lock) {
             locks.remove(position);
         }

@@ -81,14 +81,5 @@ pub fn one_shot_flags(
     new_cluster: bool,
 ) -> MeshFlags {
     let given_flag = Some(if new_cluster { "--new-cluster" } else { "--seeds" });
-    MeshFlags {
-        seeds,
-        token: token.map(Ok),
-        expect: None,
-        admit_for: None,
-        new_cluster,
-        no_network: false,
-        is_of_command: true,
-        given_flag,
-    }
+    MeshFlags { seeds, token: token.map(Ok), new_cluster, is_of_command: true, given_flag, ..MeshFlags::default() }
 }

@@ -14,6 +14,7 @@ use mgmt_store::{CommandBody, HostName, Key, Keyspace, PeerRole, StoreHandle};
 use crate::admin::backup;
 use crate::control::api::errors::{self, ADMIN_TIMEOUT};
 use crate::control::api::keys::request_caller;
+use crate::credentials::ca_keys::request_ca_rotation;
 use crate::members::release::ReleaseClient;
 use crate::messages::leader::LeaderRequest;
 use crate::node::{LeaveError, Node};
@@ -117,7 +118,7 @@ pub(super) async fn transfer(node: &Node, to: Option<String>) -> Result<(), Fail
 
 pub(super) async fn rotate_ca(node: &Node) -> Result<(), Failure> {
     check_admin(node)?;
-    let result = node.rotate_ca().await;
+    let result = request_ca_rotation(&node.replica).await;
     result.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot rotate the CA: {why}")))
 }
 

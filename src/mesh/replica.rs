@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mgmt_consensus::wire::feed::PeerMessage;
-use mgmt_consensus::{Participant, PeerId, StateMachine};
+use mgmt_consensus::{Participant, PeerId, RaftMember, StateMachine};
 use mgmt_store::model::limits::LEVEL_ATTACHED;
 use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{HostName, StoreHandle};
 
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::platform::{NativePlatform, Platform};
-use mgmt_consensus::replica::ProposeError;
+use mgmt_consensus::replica::sender_check::is_voter_in;
+use mgmt_consensus::replica::{ProposeError, ReplicaStatus};
 use mgmt_store::client::replica_proposer::RenewalFuture;
 use mgmt_store::{AttemptError, LeaseId, ReplicaProposer, StoreMachine};
 
@@ -51,6 +52,11 @@ pub async fn check_delay(replica: &StoreReplica, usual: Duration) {
     // All checks of a calm host fall on the same moments.
     let until_next = CALM_INTERVAL - Duration::from_millis(replica.now_ms() % (CALM_INTERVAL.as_secs() * 1000));
     let _due_or_changed = tokio::time::timeout(if is_calm { until_next } else { usual }, changed).await;
+}
+
+/// The masters. During a membership change, these are the members of both voter sets.
+pub(crate) fn voting_members(status: &ReplicaStatus) -> impl Iterator<Item = (RaftId, &RaftMember)> {
+    status.members().filter(move |(id, _)| is_voter_in(&status.membership, *id))
 }
 
 /// The registered hosts outside of the Raft group, with their recorded absences.

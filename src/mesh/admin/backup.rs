@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 
 use mgmt_base::control::admin::BackupSummary;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::time::rfc3339;
+use mgmt_base::time::rfc3339_of_ms;
 use mgmt_consensus::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use mgmt_consensus::machine::FrozenState as _;
 use mgmt_host::system::files::{Durability, replace_file};
@@ -336,7 +335,7 @@ pub async fn restore(state_dir: &Path, path: &Path) -> Result<RestoreReport, Bac
 /// The header of a backup as output.
 pub fn header_output(header: BackupHeader) -> BackupSummary {
     let BackupHeader { cluster, host, revision, keys, maps, exports, bytes, unix_ms, .. } = header;
-    let at = rfc3339(UNIX_EPOCH + Duration::from_millis(unix_ms));
+    let at = rfc3339_of_ms(unix_ms);
     BackupSummary { cluster, host, revision, keys, maps, exports, bytes, at, goes_on_at: None, aside: None }
 }
 

@@ -34,7 +34,7 @@ use crate::messages::ca::{CaRequest, CaResponse};
 use crate::messages::join::{IssuedCredentials, RejectionKind};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::messages::{HexBlob, printable};
-use crate::replica::{Recipient, StoreClient, StoreReplica, check_delay, send_request};
+use crate::replica::{Recipient, StoreClient, StoreReplica, check_delay, send_request, voting_members};
 
 use policy::{CaRequesterRights, KeyNeedTracker};
 
@@ -346,9 +346,7 @@ impl CaKeyManager {
     /// The masters, without removed hosts that are still in the Raft group.
     fn registered_masters(&self) -> Vec<(RaftId, RaftMember)> {
         let status = self.replica.status();
-        let voters = status.voters();
-        let masters = status.members().filter(|(id, _)| voters.iter().any(|set| set.contains(id)));
-        masters
+        voting_members(&status)
             .filter(|(_, member)| self.member_health.registered(member).is_some())
             .map(|(id, member)| (id, member.clone()))
             .collect()

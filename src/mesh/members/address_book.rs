@@ -87,24 +87,12 @@ struct AddressBookFile {
 /// Loads the address book of the last run. An unreadable file is logged and counts as empty.
 #[must_use]
 pub fn load_address_book(mesh_dir: &MeshStateDir) -> BTreeMap<PeerId, PeerAddresses> {
-    let text = match mesh_dir.load(StateFile::Addresses) {
-        Ok(Some(text)) => text,
-        Ok(None) => return BTreeMap::new(),
-        Err(error) => {
-            tracing::warn!("cannot read the saved addresses of the members: {error}");
-            return BTreeMap::new();
-        }
+    let load = || -> std::io::Result<BTreeMap<String, PeerAddresses>> {
+        let Some(text) = mesh_dir.load(StateFile::Addresses)? else { return Ok(BTreeMap::new()) };
+        Ok(serde_json::from_str::<AddressBookFile>(&text)?.peers)
     };
-    match serde_json::from_str::<AddressBookFile>(&text) {
-        Ok(address_book) => {
-            let peer = |(id, entry): (String, PeerAddresses)| Some((PeerId::from_hex(&id)?, entry));
-            address_book.peers.into_iter().filter_map(peer).collect()
-        }
-        Err(error) => {
-            tracing::warn!("cannot read the saved addresses of the members: {error}");
-            BTreeMap::new()
-        }
-    }
+    let peers = load().inspect_err(|error| tracing::warn!("cannot read the saved addresses of the members: {error}"));
+    peers.unwrap_or_default().into_iter().filter_map(|(id, entry)| Some((PeerId::from_hex(&id)?, entry))).collect()
 }
 
 /// Saves the address book for the next run.

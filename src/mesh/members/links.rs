@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::members::address_book::AddressBook;
 use crate::messages::links::{LinksRequest, LinksResponse};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
-use crate::replica::{Recipient, StoreGroupReplica, StoreReplica, check_delay, send_request};
+use crate::replica::{Recipient, StoreGroupReplica, StoreReplica, check_delay, send_request, voting_members};
 use crate::state_dir::MeshStateDir;
 
 /// How long a master waits for another one. It may need a handshake, at the last of several addresses.
@@ -30,7 +30,7 @@ pub async fn answer_links_request(
     request: LinksRequest,
 ) -> LinksResponse {
     let status = group.status();
-    let voters = Vec::from_iter(status.members().filter(|(id, _)| status.voters().iter().any(|set| set.contains(id))));
+    let voters = Vec::from_iter(voting_members(&status));
     match request {
         LinksRequest::Addresses {} => LinksResponse::Addresses(address_book.working_addresses()),
         LinksRequest::Probe { members } => {

@@ -16,7 +16,7 @@ use crate::messages::join::RejectionKind;
 use crate::messages::leader::{VotesRequest, VotesResponse};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::messages::printable;
-use crate::replica::{Recipient, send_request};
+use crate::replica::{Recipient, send_request, voting_members};
 
 /// The leader waits up to a second for the voters before it answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,8 +53,7 @@ pub async fn answer_votes_request<G: Platform, M: StateMachine>(
     let VotesRequest::Release { host } = request else { return VotesResponse::Count(group.count_votes().await) };
     let status = group.status();
     // Masters admit the hosts that replace others.
-    let votes =
-        status.members().any(|(id, member)| member == from && status.voters().iter().any(|set| set.contains(&id)));
+    let votes = voting_members(&status).any(|(_, member)| member == from);
     let registered_role = store.read(|keyspace| keyspace.host_of(from.peer).map(|(_, role)| role));
     let is_admin = !from.is_relayed() && registered_role.min(Some(role)) >= Some(PeerRole::Admin);
     let registered = HostName::parse(&host).ok().and_then(|host| store.read(|keyspace| keyspace.peer(&host)));

@@ -185,11 +185,6 @@ fn unseal(
     }
 }
 
-fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, SealError> {
-    serde_json::from_str(text)
-        .map_err(|error| MessageError::Unsupported(crate::messages::printable(&error.to_string())).into())
-}
-
 /// Checks and decodes a request.
 ///
 /// # Errors
@@ -199,7 +194,8 @@ pub fn open_request(
     keying_material: &[u8; 32],
     bytes: &[u8],
 ) -> Result<BootstrapRequest, SealError> {
-    let request: BootstrapRequest = parse(&unseal(secret, ConnectionSide::Client, keying_material, bytes)?)?;
+    let request: BootstrapRequest =
+        read_message(unseal(secret, ConnectionSide::Client, keying_material, bytes)?.as_bytes())?;
     check_hosts(Some(&request.from), &request.seen)?;
     if let BootstrapRequestKind::Come(mesh) = &request.what {
         check_invitation(mesh)?;
@@ -216,7 +212,8 @@ pub fn open_answer(
     keying_material: &[u8; 32],
     bytes: &[u8],
 ) -> Result<BootstrapAnswer, SealError> {
-    let answer: BootstrapAnswer = parse(&unseal(secret, ConnectionSide::Server, keying_material, bytes)?)?;
+    let answer: BootstrapAnswer =
+        read_message(unseal(secret, ConnectionSide::Server, keying_material, bytes)?.as_bytes())?;
     match &answer {
         BootstrapAnswer::Pristine { from, promised, seen, .. } => {
             check_hosts(Some(from), seen)?;

@@ -294,7 +294,7 @@ impl SignedRequest {
     /// # Errors
     /// [`MessageError`].
     pub fn join_request(&self) -> Result<JoinRequest, MessageError> {
-        serde_json::from_str(&self.words).map_err(unsupported_error)
+        read_message(self.words.as_bytes())
     }
 
     /// Decodes a renewal request without checking the signature: see [`SignedRequest::verify_renewal`].
@@ -302,7 +302,7 @@ impl SignedRequest {
     /// # Errors
     /// [`MessageError`].
     pub fn renewal_request(&self) -> Result<RenewalRequest, MessageError> {
-        serde_json::from_str(&self.words).map_err(unsupported_error)
+        read_message(self.words.as_bytes())
     }
 
     /// Whether a join request was signed with this key for this connection.
@@ -320,10 +320,6 @@ impl SignedRequest {
     fn verify(&self, context: &[u8], key: &[u8; 32], keying_material: &[u8; 32]) -> bool {
         mgmt_consensus::pki::verify(key, &signed_bytes(context, keying_material, &self.words), &self.signature.0)
     }
-}
-
-fn unsupported_error(error: serde_json::Error) -> MessageError {
-    MessageError::Unsupported(super::printable(&error.to_string()))
 }
 
 fn signed_bytes(context: &[u8], keying_material: &[u8; 32], text: &str) -> Vec<u8> {

@@ -18,7 +18,7 @@ use crate::join::server::{JoinServer, JoinServerFacts};
 use crate::members::address_book;
 use crate::messages::bootstrap::MeshInvitation;
 use crate::messages::{HexId, bootstrap as messages_bootstrap};
-use crate::replica::{StoreProposer, StoreReplica};
+use crate::replica::{StoreProposer, StoreReplica, voting_members};
 use crate::state_dir::{MeshStateDir, StateFile};
 
 /// Limit for requests that are answered at the same time.
@@ -38,11 +38,9 @@ pub struct JoinFactSources {
 impl JoinFactSources {
     fn facts(&self, from: SocketAddr) -> JoinServerFacts {
         let status = self.replica.status();
-        let voters = status.voters();
-        let masters = status.members().filter(|(id, _)| voters.iter().any(|set| set.contains(id)));
         JoinServerFacts {
             unix_ms: unix_ms(),
-            masters: masters.map(|(_, member)| member.peer).collect(),
+            masters: voting_members(&status).map(|(_, member)| member.peer).collect(),
             members: status.members().map(|(_, member)| member.peer).collect(),
             is_local: self.has_local_token(SocketAddr::new(from.ip().to_canonical(), from.port())),
         }

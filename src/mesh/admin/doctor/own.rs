@@ -96,7 +96,7 @@ fn certificate_finding(state_dir: &Path) -> Option<Finding> {
 
 fn local_clock_finding() -> Finding {
     let now_ms = unix_ms();
-    let time = mgmt_base::time::rfc3339(std::time::UNIX_EPOCH + std::time::Duration::from_millis(now_ms));
+    let time = mgmt_base::time::rfc3339_of_ms(now_ms);
     if now_ms >= CLOCK_MS_MIN {
         Finding::good("clock", time)
     } else {

@@ -72,11 +72,8 @@ fn exports_output(
     for MemberQueryResult { member, answer, .. } in results {
         let CollectedExports { taken: host_collected, skipped: host_skipped, more: host_more } = match answer {
             Ok(PeerQueryAnswer::Collected(collected)) => collected,
-            Ok(_) => {
-                silent.push(HostRemark { host: member.host, why: Some(QueryError::Unsupported.to_string()) });
-                continue;
-            }
-            Err(error) => {
+            other => {
+                let error = other.err().unwrap_or(QueryError::Unsupported);
                 silent.push(HostRemark { host: member.host, why: Some(error.to_string()) });
                 continue;
             }

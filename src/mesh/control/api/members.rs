@@ -8,7 +8,6 @@ use mgmt_base::control::members::{Member, MemberList, MemberRole, MemberState};
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use mgmt_consensus::PeerId;
 use mgmt_consensus::autopilot::VoteCount;
-use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::replica::ReplicaStatus;
 use mgmt_store::HostName;
 use mgmt_store::StoreHandle;
@@ -22,7 +21,7 @@ use crate::messages::leader::LeaderMemberView;
 use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::node::Node;
 use crate::queries::server::query_all_members;
-use crate::replica::{StoreReplica, attached_hosts};
+use crate::replica::{StoreReplica, attached_hosts, voting_members};
 use crate::state::Mesh;
 
 /// Time limit for the answer of a member while there is no leader.
@@ -59,15 +58,9 @@ struct MemberRow {
     is_away: bool,
 }
 
-fn voters(status: &ReplicaStatus) -> BTreeSet<RaftId> {
-    status.voters().into_iter().flatten().collect()
-}
-
 /// The names of the masters, sorted.
 pub(super) fn masters(status: &ReplicaStatus) -> Vec<String> {
-    let voters = voters(status);
-    let masters = status.members().filter(|(id, _)| voters.contains(id));
-    masters.map(|(_, member)| member.host.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    voting_members(status).map(|(_, member)| member.host.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// The name of the leader.
@@ -105,9 +98,7 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Member
         None => answering_members(mesh, &node).await,
     };
     let views: BTreeMap<_, _> = views.into_iter().map(|view| (view.host.clone(), view)).collect();
-    let voters = voters(&status);
-    let masters: BTreeSet<_> =
-        status.members().filter(|(id, _)| voters.contains(id)).map(|(_, member)| member.peer).collect();
+    let masters: BTreeSet<_> = voting_members(&status).map(|(_, member)| member.peer).collect();
     let mut members = registered_rows(mesh, &masters);
     let attached: BTreeSet<_> =
         attached_hosts(&node.replica, &node.store).into_iter().map(|(_, peer, _)| peer).collect();

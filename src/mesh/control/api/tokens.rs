@@ -10,7 +10,7 @@ use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::model::record;
 use mgmt_store::{CommandBody, Key, Keyspace, PeerRole, Space, StoreHandle};
 
-use crate::control::api::cluster::parse_host;
+use crate::control::api::cluster::{parse_host, submit};
 use crate::control::api::errors::{self, ADMIN_TIMEOUT};
 use crate::control::api::keys::request_caller;
 use crate::credentials::ca_keys::request_ca;
@@ -49,10 +49,7 @@ pub async fn create(
     };
     let id = token.id.clone();
     let body = CommandBody::TokenCreate { id: id.as_str().into(), token: record };
-    node.client
-        .call(body, ADMIN_TIMEOUT)
-        .await
-        .map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
+    submit(node, body).await?;
     Ok(NewToken {
         id,
         token: token.to_string(),
@@ -172,7 +169,6 @@ fn token_state(token: &record::TokenRecord, now_ms: u64) -> &'static str {
 /// Revokes a token, given by its id or its full text.
 pub(super) async fn revoke(node: &Node, id_or_token: &str) -> Result<TokenRevoked, Failure> {
     let id = id_or_token.parse::<JoinToken>().map_or_else(|_| id_or_token.to_owned(), |token| token.id);
-    let result = node.client.call(CommandBody::TokenRevoke { id: id.as_str().into() }, ADMIN_TIMEOUT).await;
-    result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
+    submit(node, CommandBody::TokenRevoke { id: id.as_str().into() }).await?;
     Ok(TokenRevoked { id })
 }

@@ -30,7 +30,6 @@ impl<T: prost::Message + Json + 'static> Message for T {}
 pub enum Codec {
     /// Protobuf in the frames of gRPC.
     Grpc,
-    /// JSON.
     Json,
 }
 
@@ -79,7 +78,6 @@ impl Codec {
         T::decode(message).map_err(malformed)
     }
 
-    /// Encodes a message.
     #[must_use]
     pub fn encode(self, message: &impl Message) -> Vec<u8> {
         if self == Self::Json {

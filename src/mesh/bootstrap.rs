@@ -55,7 +55,6 @@ pub struct BootstrapConfig {
     pub seeds: Vec<Seed>,
     /// The number of hosts.
     pub expect: u16,
-    /// The shared secret.
     pub secret: SharedSecret,
     /// For how long after the bootstrap other hosts with the secret may join as agents.
     pub admit_for: Option<Duration>,

@@ -31,7 +31,6 @@ pub type StoreGroupReplica = mgmt_consensus::participant::GroupReplica<NativePla
 /// Connects the store client to the replica.
 pub type StoreProposer = ReplicaProposer<NativePlatform, StoreMachine>;
 
-/// A client of the replicated store.
 pub type StoreClient = mgmt_store::ReplicatedStoreClient<StoreProposer>;
 
 /// The delay between two periodic checks of an attached host whose feed works.

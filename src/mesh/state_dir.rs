@@ -130,7 +130,6 @@ impl MeshStateDir {
         Ok(Self(path))
     }
 
-    /// The path of a file.
     #[must_use]
     pub fn path(&self, state_file: StateFile) -> PathBuf {
         self.0.join(state_file.file_name())

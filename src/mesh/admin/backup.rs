@@ -41,7 +41,6 @@ const HEADER_BYTES_MAX: usize = 4 << 10;
 /// Size of the checksum.
 const CHECKSUM_BYTES: usize = 32;
 
-/// The header of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
     /// `backup`.
@@ -69,7 +68,6 @@ pub struct BackupHeader {
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreReport {
-    /// The header of the backup.
     pub header: BackupHeader,
     /// The revision at which the mesh continues.
     pub first_revision: u64,
@@ -83,7 +81,6 @@ pub enum BackupError {
     /// A file cannot be read or written.
     #[error("cannot use {path}: {source}")]
     File {
-        /// Its path.
         path: PathBuf,
         /// The system error.
         source: io::Error,
@@ -91,19 +88,13 @@ pub enum BackupError {
     /// The file is damaged, or not a backup.
     #[error("{path} cannot be used: {why}")]
     Damaged {
-        /// Its path.
         path: PathBuf,
         /// What is wrong with it.
         why: String,
     },
     /// The file was written by a newer program.
     #[error("{path} uses format version {version}, written by a newer mgmt: upgrade mgmt on this host")]
-    Newer {
-        /// Its path.
-        path: PathBuf,
-        /// Its version.
-        version: u32,
-    },
+    Newer { path: PathBuf, version: u32 },
     /// The mesh contains data that the backup would replace.
     #[error("the mesh is not empty: {keys} keys, {maps} map entries and {exports} exports. Restore into a new mesh")]
     NotEmpty {
@@ -117,7 +108,6 @@ pub enum BackupError {
     /// The backup has a feature level that this program does not support.
     #[error("{path} uses feature level {level}, which this mgmt does not support")]
     FeatureLevel {
-        /// Its path.
         path: PathBuf,
         /// The feature level.
         level: u32,

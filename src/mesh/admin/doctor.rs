@@ -76,7 +76,6 @@ pub enum ProbeResult {
     Answered,
     /// The other system reports that no program uses the port.
     Closed,
-    /// No answer.
     NoAnswer,
 }
 
@@ -107,7 +106,6 @@ pub enum ConnectionResult {
 /// The cluster and the CAs that this host or a token trusts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TrustedCluster {
-    /// The cluster.
     pub cluster: Option<ClusterId>,
     /// The key hashes of the CAs.
     pub ca_hashes: Vec<[u8; 32]>,

@@ -50,9 +50,7 @@ const INDEX_DIR: &str = "index";
 /// The result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// The old cluster.
     pub old_cluster: ClusterId,
-    /// The new cluster.
     pub new_cluster: ClusterId,
     /// The last log index that this host knew to be committed.
     pub committed_index: u64,
@@ -131,7 +129,6 @@ pub enum RecoveryError {
     /// A file or directory cannot be used.
     #[error("cannot use {path}: {source}")]
     Disk {
-        /// Its path.
         path: PathBuf,
         /// The system error.
         source: io::Error,

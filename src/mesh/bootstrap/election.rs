@@ -43,7 +43,6 @@ pub(super) enum ElectionEvent {
     Request {
         /// The sender's address.
         from: SocketAddr,
-        /// The request.
         request: BootstrapRequest,
         /// The number of the request.
         request_id: u64,
@@ -52,7 +51,6 @@ pub(super) enum ElectionEvent {
     Answer {
         /// Its address.
         address: SocketAddr,
-        /// The answer.
         answer: BootstrapAnswer,
     },
     /// A request got no valid answer.
@@ -74,17 +72,11 @@ pub(super) enum ElectionEvent {
 pub(super) enum ElectionAction {
     /// Send a request. [`ElectionEvent::Answer`], [`ElectionEvent::NoAnswer`] or [`ElectionEvent::WrongSecret`] must
     /// follow.
-    Ask {
-        /// The address.
-        address: SocketAddr,
-        /// The request.
-        request: BootstrapRequest,
-    },
+    Ask { address: SocketAddr, request: BootstrapRequest },
     /// Answer a request.
     Answer {
         /// The number of the request.
         request_id: u64,
-        /// The answer.
         answer: BootstrapAnswer,
     },
     /// Save a vote for this host. [`ElectionEvent::VoteSaved`] must follow, unless the program ends.
@@ -95,7 +87,6 @@ pub(super) enum ElectionAction {
     Report(String),
 }
 
-/// The result of the election.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ElectionResult {
     /// This host founds the mesh.

@@ -72,7 +72,6 @@ struct MeshEventFollower {
     positions: Arc<Mutex<BTreeMap<String, EventPosition>>>,
 }
 
-/// The reader is gone.
 struct ReaderGone;
 
 impl MeshEventFollower {

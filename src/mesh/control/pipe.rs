@@ -47,7 +47,6 @@ pub const USER_KEY_PREFIX: &str = Space::Keys.prefix();
 pub struct PipeStore<P> {
     /// A client for the pipes of this host only.
     pub client: ReplicatedStoreClient<P>,
-    /// The local state of the store.
     pub local_state: Arc<StoreHandle>,
     /// Opens watches.
     pub watches: KeyWatches<P>,

@@ -13,7 +13,6 @@ use mgmt_consensus::{ClusterId, PeerId};
 
 use crate::state_dir::{MeshStateDir, StateFile};
 
-/// Decodes received CA certificates.
 pub(crate) fn decode_ca_certificates(received: &[HexBlob]) -> Result<Vec<Certificate>, String> {
     if received.len() > mgmt_consensus::limits::AUTHORITIES_MAX {
         return Err(format!("too many CA certificates ({})", received.len()));

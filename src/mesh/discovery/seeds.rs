@@ -23,7 +23,6 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Seed {
     /// The address or the host name.
     pub host: SeedHost,
-    /// The port.
     pub port: u16,
 }
 

@@ -77,7 +77,6 @@ pub enum JoinError {
     /// A member has sent invalid credentials.
     #[error("the member at {address} sent invalid credentials: {why}")]
     InvalidCredentials {
-        /// Its address.
         address: SocketAddr,
         /// What is wrong with the credentials.
         why: String,
@@ -307,7 +306,6 @@ async fn ask_member(
     Ok(MemberAnswer::Failed(why))
 }
 
-/// Interprets an answer.
 fn interpret_answer(
     address: SocketAddr,
     answer: &[u8],

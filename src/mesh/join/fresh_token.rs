@@ -35,7 +35,6 @@ const FORMER_MEMBERSHIPS_MAX: u32 = 3;
 pub struct JoinInstruction {
     /// Members of that mesh.
     pub seeds: Vec<Seed>,
-    /// The token.
     pub token: JoinToken,
 }
 

@@ -27,7 +27,6 @@ pub const SEARCH_DELAY: Duration = Duration::from_secs(3);
 pub struct MemberSearch {
     /// The peer id of this host.
     pub own_peer: PeerId,
-    /// Its seeds.
     pub seeds: Vec<Seed>,
     /// Its socket.
     pub endpoint: Endpoint,

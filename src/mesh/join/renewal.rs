@@ -120,7 +120,6 @@ pub struct RenewalContext {
     pub ca_keys: CaKeyManager,
     /// The credentials.
     pub keyring: Arc<Keyring>,
-    /// The address book.
     pub address_book: Arc<AddressBook>,
     /// The transport between members.
     pub quic: QuicTransport,

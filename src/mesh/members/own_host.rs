@@ -11,11 +11,8 @@ use mgmt_store::model::record::FeatureLevels;
 /// This host in its cluster, or in the one that it is about to found or to join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnHost {
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Its peer id.
     pub peer: PeerId,
-    /// Its host name.
     pub name: HostName,
     /// Its zone, from the largest part to the smallest.
     pub zone: Vec<Arc<str>>,

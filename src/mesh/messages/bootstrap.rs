@@ -44,7 +44,6 @@ pub struct KnownBootstrapHost {
     pub is_seed: bool,
 }
 
-/// A bootstrap request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapRequest {
     /// The sender.
@@ -60,7 +59,6 @@ pub struct BootstrapRequest {
     pub seeds: Option<HexId>,
 }
 
-/// The kind of a bootstrap request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BootstrapRequestKind {
@@ -75,7 +73,6 @@ pub enum BootstrapRequestKind {
 /// An existing mesh.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshInvitation {
-    /// Its cluster.
     pub cluster: HexId,
     /// A token to join it; `None` if the sender has none now.
     pub token: Option<String>,

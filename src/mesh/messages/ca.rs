@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::join::{IssuedCredentials, RejectionKind};
 
-/// A CA request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CaRequest {

@@ -148,9 +148,7 @@ pub struct RenewalRequest {
 /// Information about a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// Its cluster.
     pub cluster: HexId,
-    /// Its peer id.
     pub peer: HexId,
     /// Its host name.
     pub host: String,
@@ -169,7 +167,6 @@ pub struct MemberInfo {
 /// The credentials of a new member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuedCredentials {
-    /// Its certificate.
     pub certificate: HexBlob,
     /// The trusted CA certificates. The first one signs new certificates.
     pub authorities: Vec<HexBlob>,
@@ -187,11 +184,9 @@ pub struct IssuedCredentials {
 /// A member with its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberAddresses {
-    /// Its peer id.
     pub peer: HexId,
     /// Its host name.
     pub host: String,
-    /// Its addresses.
     pub addresses: Vec<SocketAddr>,
 }
 

@@ -3,7 +3,6 @@
 use mgmt_consensus::autopilot::{ReleaseProgress, VoteCount};
 use serde::{Deserialize, Serialize};
 
-/// A request to the leader.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeaderRequest {

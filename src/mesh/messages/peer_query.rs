@@ -80,11 +80,9 @@ pub struct EventSelection {
     pub wait_ms: u32,
 }
 
-/// The answer to a query.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PeerQueryAnswer {
-    /// The status of the host.
     Status(Box<HostStatus>),
     /// Whether the host is converged.
     Standing(ConvergenceReport),

@@ -36,9 +36,7 @@ pub enum QueryError {
 pub struct MemberQueryResult {
     /// Its Raft id; [`NO_RAFT_ID`] for an attached host.
     pub id: RaftId,
-    /// The member.
     pub member: RaftMember,
-    /// Its answer.
     pub answer: Result<PeerQueryAnswer, QueryError>,
 }
 

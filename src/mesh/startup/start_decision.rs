@@ -79,7 +79,6 @@ pub enum StartDecision {
     JoinSeeds {
         /// Addresses of members.
         seeds: Vec<Seed>,
-        /// The join token.
         token: JoinToken,
     },
     /// Bootstrap a mesh together with other hosts.

@@ -49,11 +49,9 @@ pub(super) fn check_ca_request(sender: &CaRequesterRights, request: &CaRequest) 
 /// What to do with the CA key on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeyAction {
-    /// Nothing.
     Nothing,
     /// Get it from another master.
     Fetch,
-    /// Delete it.
     Delete,
 }
 

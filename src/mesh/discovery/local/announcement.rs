@@ -16,7 +16,6 @@ const TOKEN_BYTES_MAX: usize = 1024;
 /// The announcement of a running member.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Announcement {
-    /// Its cluster.
     pub cluster: ClusterId,
     /// Its peer id in the transport.
     pub peer: PeerId,

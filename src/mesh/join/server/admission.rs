@@ -30,14 +30,12 @@ pub struct JoinServerFacts {
 pub enum AdmissionDecision {
     /// The host is a member already, with the same key: its last answer was lost. It gets a new certificate.
     AlreadyMember {
-        /// Its host name.
         host: HostName,
         /// Its role in the registry.
         role: PeerRole,
     },
     /// The host is admitted, or a member gets a higher role.
     Admit {
-        /// Its host name.
         host: HostName,
         /// The role that the token grants.
         role: PeerRole,

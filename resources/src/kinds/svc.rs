@@ -48,6 +48,7 @@ use crate::kinds::svc::install::{KnownLinks, LinkChanges};
 use crate::kinds::svc::not_running::StoppedRefresh;
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::traits::{KindTraits, Subject};
+use crate::uncompared::Uncompared;
 
 pub use crate::kinds::common::socket_ports::listeners::parse_listener;
 pub use crate::kinds::common::unit_settings::environment_files_in;
@@ -262,11 +263,11 @@ struct Svc {
     session: bool,
     sensitive: bool,
     files: UnitFiles,
-    environment: EnvironmentFiles,
-    links: KnownLinks,
+    environment: Uncompared<EnvironmentFiles>,
+    links: Uncompared<KnownLinks>,
     host: HostRef,
     /// What has been learnt about the unit since the resource was created. Always equal, because it is not a parameter.
-    history: UnitHistory,
+    history: Uncompared<UnitHistory>,
 }
 
 impl Resource for Svc {
@@ -675,15 +676,15 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         unit,
         session,
         sensitive: context.sensitive,
-        environment: EnvironmentFiles::of(&files),
+        environment: Uncompared(EnvironmentFiles::of(&files)),
         links: if startup == Some(StartupState::Enabled) {
-            KnownLinks::of(files.present_files())
+            Uncompared(KnownLinks::of(files.present_files()))
         } else {
-            KnownLinks::default()
+            Uncompared::default()
         },
         files,
         host: HostRef(Arc::clone(context.host)),
-        history: UnitHistory::default(),
+        history: Uncompared::default(),
     };
     Ok(BuiltResource {
         resource: Arc::new(svc),

@@ -1,7 +1,7 @@
 //! The record of a site that `apply --agent` installed. Only a directory that matches its record may be deleted.
 //!
-//! The record is outside the site, and describes each entry's contents, so it also fits a site from a backup. A missing, damaged or
-//! outdated record therefore matches nothing, and the directory is kept. All functions block.
+//! The record is outside the site, and describes each entry's contents, so it also fits a site from a backup. A
+//! missing, damaged or outdated record matches nothing, and the directory is kept. All functions block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -210,7 +210,7 @@ fn a_previous_site_is_kept_unless_it_matches_the_record_of_its_installation() {
         "rm $(find . -name installed-site)",
         "echo damaged >$(find . -name installed-site)",
     ] {
-        host.shell(change);
+        host.shell(&format!("{change}; echo more >>work/app.conf"));
         let contents = host.shell("cd etc/site; grep -r . | sort");
         assert_has(&host.ends(0, "apply work --agent").err, &["etc/site.before-1;"]);
         assert_eq!(host.shell("cd etc/site.before-1; grep -r . | sort"), contents, "{change}");

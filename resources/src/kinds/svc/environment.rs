@@ -13,15 +13,8 @@ use parking_lot::Mutex;
 use crate::kinds::svc::files::UnitFiles;
 
 /// The files that existed when the resource was built or last started the unit: a removed file leaves no time behind.
-/// Always equal, because it is not a parameter.
 #[derive(Debug)]
 pub(super) struct EnvironmentFiles(Mutex<Vec<PathBuf>>);
-
-impl PartialEq for EnvironmentFiles {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
 
 impl EnvironmentFiles {
     pub(super) fn of(files: &UnitFiles) -> Self {

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use crate::kinds::svc::decide::{DesiredUnitState, StartupState};
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles, stamps_of};
 
-/// The shared state. Always equal, because it is not a parameter.
 #[derive(Debug, Default, Clone)]
 pub(super) struct UnitHistory(Arc<Mutex<Inner>>);
 
@@ -73,12 +72,6 @@ impl SignalReceiver for FileEvents {
     }
 
     fn ticked(&self, _: VertexTicket) {}
-}
-
-impl PartialEq for UnitHistory {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 /// Ends the additional watches when the resource's own watch ends.

@@ -94,15 +94,8 @@ impl LinkChanges {
 }
 
 /// The links that the unit's files named since the resource was built. A link elsewhere is somebody else's.
-/// Always equal, because it is not a parameter.
 #[derive(Debug, Default)]
 pub(super) struct KnownLinks(Mutex<BTreeSet<InstallLink>>);
-
-impl PartialEq for KnownLinks {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
 
 impl KnownLinks {
     pub(super) fn of(files: impl Iterator<Item = PathBuf>) -> Self {

@@ -248,8 +248,8 @@ fn svc(
     Ok(Svc {
         is_worker: false,
         claim: None,
-        environment: EnvironmentFiles::of(&UnitFiles::default()),
-        links: KnownLinks::default(),
+        environment: Uncompared(EnvironmentFiles::of(&UnitFiles::default())),
+        links: Uncompared::default(),
         desired: DesiredUnitState {
             state: value("state").map(|text| if text == "running" { RunState::Running } else { RunState::Stopped }),
             startup: value("startup")
@@ -263,7 +263,7 @@ fn svc(
         session: false,
         sensitive: false,
         host: HostRef(Arc::clone(host)),
-        history: UnitHistory::default(),
+        history: Uncompared::default(),
     })
 }
 

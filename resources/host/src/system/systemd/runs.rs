@@ -338,7 +338,8 @@ impl UnitRuns {
         if self.awaited_start.is_some_and(|touch| rules.since.is_none_or(|since| touch.at >= since)) {
             return match self.phase {
                 _ if self.has_job => RunVerdict::Awaits("the unit to finish starting"),
-                Phase::Down => RunVerdict::Failed(RunFailure::NotStarted),
+                // Only the resource knows that it has already requested the job.
+                Phase::Down if rules.since.is_none() => RunVerdict::Failed(RunFailure::NotStarted),
                 _ => RunVerdict::Up,
             };
         }

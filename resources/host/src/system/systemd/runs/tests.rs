@@ -145,6 +145,7 @@ fn a_check_judges_its_own_touch_and_restart_loops() {
 fn a_verification_judges_what_happened_since_its_change_began() {
     for (crashes_max, role, steps, expected) in [
         (1, DAEMON, "change 1", "Up"),
+        (1, DAEMON, "stop change touch", "Up"),
         (1, DAEMON, "change touch restart 4", "watched 6.0"),
         (1, DAEMON, "change touch restart 10", "Up"),
         (1, WITHOUT_STATE, "change touch restart 2 crash", "crashed after 2.0 s"),

@@ -85,7 +85,6 @@ pub struct PeerIdentity {
 /// Why a host name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostNameError {
-    /// The name is empty.
     #[error("a host name needs at least one letter or digit")]
     Empty,
     /// The name is longer than the domain name system allows.

@@ -66,7 +66,6 @@ pub const ZONE_BYTES_MAX: usize = 64;
 pub const IDENTITY_BYTES_MAX: usize = 4096;
 /// Bytes of records that are written and synced as one batch.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 4096;
 /// Requests that wait for the log writer. openraft sends the next ones when these are done.
 pub const WRITER_REQUESTS_MAX: usize = 4096;

@@ -157,7 +157,6 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
         self.group().map_or(NO_RAFT_ID, |replica| replica.id())
     }
 
-    /// Its identity.
     #[must_use]
     pub fn identity(&self) -> PeerIdentity {
         match self.role() {

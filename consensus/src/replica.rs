@@ -195,7 +195,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         self.0.shared.me.from
     }
 
-    /// The identity of this replica.
     #[must_use]
     pub fn identity(&self) -> &PeerIdentity {
         &self.0.identity

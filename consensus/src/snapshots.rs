@@ -95,7 +95,6 @@ pub enum UnusableSnapshot {
         /// The snapshots that cannot be used, and why.
         damaged: Vec<String>,
     },
-    /// The disk.
     #[error(transparent)]
     Disk(#[from] io::Error),
 }

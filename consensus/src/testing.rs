@@ -16,7 +16,6 @@ use crate::disk::simulated::SimulatedDisk;
 use crate::platform::Platform;
 use crate::transport::memory::MemoryTransport;
 
-/// The simulated platform.
 #[derive(Debug)]
 pub struct SimulatedPlatform;
 

@@ -108,7 +108,6 @@ pub type Vote = openraft::impls::Vote<LeaderId>;
 pub type LogId = openraft::LogId<CommittedLeaderId>;
 /// Contents of an entry: nothing, a command, or a membership.
 pub type Payload = openraft::EntryPayload<OpaqueBytes, Membership>;
-/// An entry of the log.
 pub type LogEntry = openraft::impls::Entry<CommittedLeaderId, Payload>;
 /// The voters and learners. There are two sets of voters during a change.
 pub type Membership = openraft::Membership<RaftId, RaftMember>;

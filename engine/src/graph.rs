@@ -133,7 +133,6 @@ impl Graph {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// The name of the graph.
     pub fn name(&self) -> &str {
         &self.name
     }

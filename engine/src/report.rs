@@ -105,7 +105,6 @@ pub enum ReportKind {
 pub struct VertexDetails {
     /// The vertex.
     pub id: Id,
-    /// Its state.
     pub state: VertexState,
     /// Why it is not repaired. It stays while the vertex is checked again. `None`: it is right, is at work, or waits
     /// for its predecessors.

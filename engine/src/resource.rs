@@ -495,7 +495,6 @@ impl CheckContext {
     }
 }
 
-/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckResult<D> {
     /// The resource is OK.

@@ -170,7 +170,6 @@ impl<'a> BuildContext<'a> {
 /// A new resource, and what the rest of the program has to know about it.
 #[derive(Debug)]
 pub struct BuiltResource {
-    /// The resource.
     pub resource: AnyResource,
     /// How it relates to the other resources of the graph.
     pub relations: ResourceRelations,

@@ -18,7 +18,6 @@ const SHOWN_AFTER: Duration = Duration::from_millis(500);
 /// Number of resources named in the line.
 const NAMED_MAX: usize = 4;
 
-/// The progress line.
 #[derive(Debug, Clone)]
 pub struct ProgressLine {
     bar: ProgressBar,

@@ -112,7 +112,6 @@ pub struct RunOutcome {
     pub exchange_problem: Option<String>,
     /// Whether the engine had nothing left to do when the run ended.
     pub converged: bool,
-    /// Duration of the run.
     pub duration: Duration,
     /// What the verdict on the run is made from.
     pub health: HealthFacts,

@@ -19,7 +19,6 @@ use crate::service::settings::{AgentSettings, SettingsSource};
 /// Receives each event.
 pub type EventListener = Box<dyn Fn(&EventRecord) + Send + Sync>;
 
-/// The source of the graph.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GraphSource {
     /// A file, or standard input for `-`.
@@ -50,7 +49,6 @@ impl GraphSource {
     }
 }
 
-/// The settings of a run.
 pub struct RunSettings {
     /// The locked state directory.
     pub state: LockedHostDir,

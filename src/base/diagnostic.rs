@@ -65,7 +65,6 @@ pub struct GraphProblem {
 }
 
 impl GraphProblem {
-    /// An error.
     pub fn error(
         location: impl Into<Option<SourceLocation>>,
         subject: impl Into<String>,
@@ -83,7 +82,6 @@ impl GraphProblem {
         }
     }
 
-    /// A warning.
     pub fn warning(
         location: impl Into<Option<SourceLocation>>,
         subject: impl Into<String>,
@@ -92,7 +90,6 @@ impl GraphProblem {
         Self { severity: Severity::Warning, ..Self::error(location, subject, message) }
     }
 
-    /// A note.
     pub fn note(
         location: impl Into<Option<SourceLocation>>,
         subject: impl Into<String>,

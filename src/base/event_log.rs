@@ -194,7 +194,6 @@ pub struct EventPage {
     /// Whether there are further events already.
     #[serde(default)]
     pub more: bool,
-    /// The events.
     pub events: Vec<EventRecord>,
 }
 
@@ -210,7 +209,6 @@ pub struct EventHistory {
     run: u64,
 }
 
-/// The stored events.
 #[derive(Debug, Default)]
 struct StoredEvents {
     events: VecDeque<EventRecord>,

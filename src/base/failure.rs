@@ -41,7 +41,6 @@ pub enum Exit {
     TryAgain = 75,
     /// The mesh uses a feature level that this program does not support.
     Outdated = 76,
-    /// Not allowed.
     NotAllowed = 77,
 }
 

@@ -67,7 +67,6 @@ fn title(graph: &Graph) -> Cow<'_, str> {
     if graph.name().is_empty() { Cow::Borrowed("graph") } else { Cow::Borrowed(graph.name()) }
 }
 
-/// The label of an edge.
 const fn edge_label(edge: &Edge) -> Option<&'static str> {
     if edge.notify { Some("notify") } else { None }
 }

@@ -289,7 +289,6 @@ messages! {
     HashRequest {
         1 revision: i64 [int64],
     }
-    /// The hash.
     HashResponse {
         1 header: Option<ResponseHeader> [message, optional],
         2 hash: u32 [uint32],

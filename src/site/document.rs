@@ -94,16 +94,13 @@ pub struct YamlNode<'d> {
 pub enum YamlValue<'d> {
     /// A text, number, boolean or null.
     Scalar(YamlScalar<'d>),
-    /// A list.
     List(YamlItems<'d>),
-    /// A map.
     Map(YamlPairs<'d>),
 }
 
 /// A scalar as spelled in the file, without quotes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct YamlScalar<'d> {
-    /// The text.
     pub text: &'d str,
     /// Whether it was written without quotes and may be a number, a boolean or null.
     pub plain: bool,
@@ -175,7 +172,6 @@ impl<'d> YamlNode<'d> {
         self.location
     }
 
-    /// The value.
     pub fn value(self) -> YamlValue<'d> {
         let Self { document, number, .. } = self;
         let entry = document.tree.entry(number);
@@ -276,13 +272,11 @@ impl FusedIterator for YamlItems<'_> {}
 /// A key with its value.
 #[derive(Debug, Clone, Copy)]
 pub struct YamlPair<'d> {
-    /// The key.
     pub key: &'d str,
     /// Whether the key was written without quotes.
     pub is_plain: bool,
     /// The position of the key.
     pub location: SourceLocation,
-    /// The value.
     pub value: YamlNode<'d>,
 }
 

@@ -16,7 +16,6 @@ use crate::document::{self, Document, YamlNode, YamlPair, YamlValue};
 use crate::facts::{FactSettings, HostFacts};
 use crate::fleet::{AssumedHost, complete_facts, pairs};
 
-/// The keys of a test.
 pub const TEST_KEYS: [&str; 8] = ["name", "host", "facts", "values", "files", "expect", "absent", "error"];
 /// The host of a test that names none.
 const USUAL_HOST: &str = "host1";
@@ -27,7 +26,6 @@ pub struct TestFile {
     document: Arc<Document>,
 }
 
-/// One test.
 pub struct SiteTest<'f> {
     file: &'f TestFile,
     node: YamlNode<'f>,
@@ -86,7 +84,6 @@ impl TestFile {
         Ok(Self { path: path.to_owned(), document })
     }
 
-    /// Its tests.
     pub fn tests(&self) -> Vec<SiteTest<'_>> {
         items(Some(self.document.root())).into_iter().map(|node| SiteTest { file: self, node }).collect()
     }

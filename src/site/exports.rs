@@ -86,7 +86,6 @@ pub struct CollectedResource {
 /// A matching export that was not collected.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SkippedExport {
-    /// The host that exports it.
     pub host: String,
     /// Its kind and name on that host.
     pub id: Id,

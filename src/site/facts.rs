@@ -70,7 +70,6 @@ pub struct MountFacts {
 /// What the command line adds to the facts.
 #[derive(Debug, Clone, Default)]
 pub struct FactSettings {
-    /// The labels.
     pub labels: BTreeMap<String, String>,
     /// The private ed25519 key of the host, if it is not that of the SSH server.
     pub host_key: Option<PathBuf>,

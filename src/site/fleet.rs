@@ -17,7 +17,6 @@ use crate::mesh_values::{MeshHostValues, MeshValues};
 /// The assumed facts, files and mesh values of another host.
 #[derive(Debug)]
 pub struct AssumedHost {
-    /// Its facts.
     pub facts: Json,
     /// The results of `file(PATH)`.
     pub files: BTreeMap<PathBuf, String>,

@@ -9,7 +9,6 @@ use crate::identity::RaftId;
 /// A membership change, or a leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipChange {
-    /// The kind of change.
     pub kind: ChangeKind,
     /// The voters after the change. Some kinds do not change them.
     pub voters: BTreeSet<RaftId>,
@@ -17,7 +16,6 @@ pub struct MembershipChange {
     pub reason: String,
 }
 
-/// The kind of change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeKind {
     /// Completes an interrupted change.

@@ -9,7 +9,6 @@ use crate::types::RaftMember;
 /// All members, as the leader sees them. All ages are in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterView {
-    /// The leader.
     pub leader: RaftId,
     /// How long it has been the leader.
     pub leading_ms: u64,
@@ -31,7 +30,6 @@ pub struct ClusterView {
     pub members: BTreeMap<RaftId, MemberHealth>,
 }
 
-/// A member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberHealth {
     /// The member's identity.

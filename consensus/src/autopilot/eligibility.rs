@@ -35,7 +35,6 @@ pub enum CandidateProblem {
     NotEligible,
     /// Its disk is nearly full.
     DiskLow,
-    /// Its disk is slow.
     DiskSlow,
     /// It has been silent for this many milliseconds.
     Silent(u64),

@@ -58,7 +58,6 @@ pub struct HealthTracker {
     observations: Option<TermObservations>,
 }
 
-/// The observations of one term.
 #[derive(Debug)]
 struct TermObservations {
     me: RaftId,

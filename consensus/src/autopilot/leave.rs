@@ -30,7 +30,6 @@ pub enum LeaveRefusal {
         /// The number of other masters.
         others: usize,
     },
-    /// It is the only master.
     #[error("{0} is the only master, and no learner can replace it yet")]
     OnlyMaster(String),
 }

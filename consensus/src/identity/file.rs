@@ -40,7 +40,6 @@ pub enum IdentityFile {
     Missing,
     /// The file is damaged, with the reason.
     Damaged(String),
-    /// The file is valid.
     Valid(PeerIdentity),
 }
 

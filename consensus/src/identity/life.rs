@@ -10,7 +10,6 @@ use crate::mutant::{self, Mutant};
 pub enum LogCondition {
     /// There is no log.
     Missing,
-    /// The log is damaged.
     Damaged,
     /// The log is intact and belongs to this incarnation.
     Valid(Incarnation),
@@ -44,10 +43,8 @@ pub enum IdentityLoss {
     /// The peer asked to be admitted, but has not stored a Raft id.
     #[error("the cluster has not admitted it yet")]
     NotAdmitted,
-    /// The log is missing.
     #[error("the log is missing")]
     LogMissing,
-    /// The log is damaged.
     #[error("the log is damaged")]
     LogDamaged,
     /// The log was written by another incarnation.

@@ -4,7 +4,6 @@
 
 use std::collections::VecDeque;
 
-/// The location of one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EntryLocation {
     /// CRC32C of the entry's bytes.

@@ -12,7 +12,6 @@ use crate::log_store::journal::recover::{self, JournalSlots};
 use crate::log_store::record::{self, LogRecord};
 use crate::types::{LogEntry, LogId, Vote};
 
-/// Summary of a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalSummary {
     /// The number of frames ever written.

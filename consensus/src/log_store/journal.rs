@@ -77,7 +77,6 @@ pub(super) enum JournalAge {
 /// The files of the segments by segment number, for readers.
 pub(super) type Segments<G> = Arc<Mutex<BTreeMap<u32, Arc<<<G as Platform>::Disk as Disk>::File>>>>;
 
-/// A segment.
 #[derive(Debug)]
 struct SegmentInfo {
     number: u32,
@@ -160,7 +159,6 @@ impl<G: Platform> Journal<G> {
         disk.sync_folder("").await
     }
 
-    /// Opens the journal.
     pub(super) async fn open(
         disk: &G::Disk,
         incarnation: Incarnation,

@@ -36,7 +36,6 @@ impl<G: Platform> WriteCallback<G> {
     }
 }
 
-/// A request to the writer.
 pub(super) enum WriterRequest<G: Platform> {
     /// Append consecutive entries.
     Append(Vec<LogEntry>, WriteCallback<G>),

@@ -121,7 +121,6 @@ impl Certificate {
         Ok(Self { der, not_before_s, not_after_s, public_key, key_hash, is_authority })
     }
 
-    /// The certificate in DER.
     #[must_use]
     pub fn der(&self) -> &[u8] {
         &self.der

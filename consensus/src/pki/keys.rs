@@ -47,7 +47,6 @@ impl KeyPair {
         &self.pkcs8
     }
 
-    /// The public key.
     #[must_use]
     pub fn public_key(&self) -> [u8; 32] {
         public_key(&self.pair)

@@ -33,7 +33,6 @@ pub enum SecretError {
     /// Too short, so that it could be guessed.
     #[error("the secret has {0} bytes, but needs at least {SECRET_BYTES_MIN}. Create one with `openssl rand -hex 16`")]
     TooShort(usize),
-    /// Too long.
     #[error("the secret is too long: {0} bytes, at most {SECRET_BYTES_MAX} are allowed")]
     TooLong(usize),
 }

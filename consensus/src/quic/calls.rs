@@ -101,7 +101,6 @@ impl CallQueue {
         }
     }
 
-    /// Fails all calls.
     pub(super) fn fail_all(&mut self, why: CallFailure) {
         self.sent = 0;
         self.waiting.clear();

@@ -105,7 +105,6 @@ pub enum RestoreError {
     /// The checksums are right, but the state machine cannot read the snapshot.
     #[error("cannot restore the snapshot {snapshot}: {source}")]
     Machine {
-        /// The snapshot.
         snapshot: String,
         /// The error from the state machine.
         source: io::Error,

@@ -200,7 +200,6 @@ impl<G: Platform> RaftNetworkFactory<RaftTypes<G>> for MemberConnections<G> {
     }
 }
 
-/// The connection to one member.
 pub(crate) struct MemberConnection<G: Platform> {
     shared: Arc<ReplicaNetwork<G::Transport>>,
     target: RaftId,

@@ -32,7 +32,6 @@ pub const NEW_GROUP_INDEX_GAP: u64 = 1 << 20;
 /// The state of a stopped member.
 #[derive(Debug)]
 pub struct SalvagedState<M> {
-    /// Its identity.
     pub identity: PeerIdentity,
     /// Its state machine, with the whole log applied.
     pub machine: M,
@@ -57,7 +56,6 @@ pub enum SalvageError {
     /// There is no identity of a member.
     #[error("no mesh membership found: {0}")]
     NoIdentity(String),
-    /// The identity is damaged.
     #[error("no mesh membership found: {0}")]
     DamagedIdentity(String),
     /// The log cannot be opened.

@@ -54,7 +54,6 @@ pub const BOOTSTRAP_HOST_ID: RaftId = 1;
 pub struct ReplicaStartup<G: Platform> {
     /// Times and sizes of the Raft group.
     pub settings: RaftSettings,
-    /// Options of the log.
     pub log_options: LogStoreOptions,
     /// The disk for the identity, the log and the snapshots.
     pub disk: G::Disk,

@@ -23,7 +23,6 @@ use crate::wire::{self, LeaderAddress, RaftRole};
 pub struct ReplicaStatus {
     /// Its Raft id.
     pub id: RaftId,
-    /// Its role.
     pub role: RaftRole,
     /// Its current term.
     pub term: u64,
@@ -90,7 +89,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         self.0.disk_full.load(Ordering::Relaxed)
     }
 
-    /// The status of this replica.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
         let (fault, removed) = (self.fault(), self.is_removed());

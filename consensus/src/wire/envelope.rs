@@ -63,12 +63,10 @@ pub enum WireError {
     Malformed(String),
 }
 
-/// A part of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FramePart {
     /// Everything before the payload.
     Header,
-    /// The payload.
     Payload,
 }
 

@@ -46,7 +46,6 @@ pub enum WireRequest {
         transfer: u64,
         /// The offset of the piece in the snapshot.
         offset: u64,
-        /// The piece.
         #[serde(with = "raw::bytes")]
         piece: Bytes,
     },
@@ -172,7 +171,6 @@ pub enum WireAnswer {
     },
     /// The host is a member now.
     Admitted {
-        /// The cluster.
         cluster: ClusterId,
         /// The host's id.
         raft_id: RaftId,
@@ -204,12 +202,7 @@ pub enum WireAnswer {
     /// The request was not handled: its envelope is wrong, or it cannot be decoded.
     Mismatch(RequestMismatch),
     /// The id is reserved for a short time. The host must store it before it enters, and is not a member yet.
-    IdReserved {
-        /// The cluster.
-        cluster: ClusterId,
-        /// The id.
-        raft_id: RaftId,
-    },
+    IdReserved { cluster: ClusterId, raft_id: RaftId },
     /// The leader's answer to [`WireRequest::AskLeader`].
     LeaderAnswer {
         /// The answer; its format is up to the application.
@@ -321,10 +314,8 @@ pub enum TransferReply {
     },
 }
 
-/// The leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderAddress {
-    /// Its Raft id.
     pub raft_id: RaftId,
     /// Its peer id, for the transport.
     pub peer: PeerId,
@@ -333,7 +324,6 @@ pub struct LeaderAddress {
 /// The status of a member, as it reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its Raft id.
     pub raft_id: RaftId,
     /// Its role in the group.
     pub role: RaftRole,
@@ -369,7 +359,6 @@ pub enum RaftRole {
     Follower,
     /// It has started an election.
     Candidate,
-    /// It is the leader.
     Leader,
     /// Its replica has stopped.
     Stopped,

@@ -66,7 +66,6 @@ pub(super) struct EngineCore {
     pub(super) prefetch: Option<PrefetchTask>,
 }
 
-/// A message for the observer.
 pub(super) enum ObserverMessage {
     Report(Report),
     Converged(bool),

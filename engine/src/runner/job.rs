@@ -12,7 +12,6 @@ use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal};
 use crate::schedule::ScheduledAction;
 use crate::schedule::vertex::ActionKind;
 
-/// The result of an action.
 pub(super) enum ActionResult {
     Checked(Result<CheckResult<Box<dyn PendingRepair>>, Fault>),
     Applied(Result<Applied, Fault>),

@@ -28,7 +28,6 @@ const SUSPENSION_MAX: Duration = Duration::from_secs(60);
 /// What follows from a drift.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DriftDecision {
-    /// Repair it.
     Repair,
     /// Check again at this moment, and do not repair before.
     Suspend(Moment),

@@ -51,7 +51,6 @@ struct Contest {
 /// Whether a repair may run now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RepairDecision {
-    /// Repair it.
     Repair,
     /// Repair it. This repair makes the vertex contested.
     RepairContested,

@@ -20,7 +20,6 @@ pub(super) enum MissingOutcome {
     Wait,
     /// Nothing is installed in this run, but the vertex would wait: the drift in words.
     WouldWait(String),
-    /// Fail.
     Fail(Fault),
 }
 

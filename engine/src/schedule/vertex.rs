@@ -748,7 +748,6 @@ impl ScheduledVertex {
     }
 }
 
-/// The kind of an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActionKind {
     /// Arm the watch unless that has been done, then check.

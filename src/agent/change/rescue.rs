@@ -78,7 +78,6 @@ impl Rescue {
 pub struct RescuedService {
     /// Its state directory.
     pub host_dir: HostDir,
-    /// Its unit.
     pub unit: String,
     /// The path of its program.
     pub program: PathBuf,

@@ -137,7 +137,6 @@ pub enum VerificationStep {
     Wait,
     /// Retry the failed resources.
     Retry,
-    /// Run the checks.
     RunChecks,
     /// Find out whether a member answers.
     CallMembers,

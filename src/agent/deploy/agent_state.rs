@@ -48,7 +48,6 @@ pub(crate) enum RetryRequest {
     Begun,
 }
 
-/// The deploys of one host.
 pub(crate) struct HostDeploys {
     pub(crate) directory: DeployDirectory,
     pub(crate) blobs: Arc<BlobStore>,

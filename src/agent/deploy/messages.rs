@@ -48,7 +48,6 @@ pub enum Publication {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FleetQuestion {
-    /// Their status.
     Status(HostSelector),
     /// Their facts, or the one with this name.
     Facts(HostSelector, Option<String>),
@@ -56,11 +55,14 @@ pub enum FleetQuestion {
     #[serde(rename = "order")]
     Command(Signed<OperatorCommand>),
     /// An action that needs no signature. `time_ms` tells a repeated question from a new one.
-    Act { hosts: HostSelector, action: HostAction, time_ms: u64 },
+    Act {
+        hosts: HostSelector,
+        action: HostAction,
+        time_ms: u64,
+    },
 }
 
 impl FleetQuestion {
-    /// The hosts that it is for.
     pub fn hosts(&self) -> &HostSelector {
         match self {
             Self::Status(hosts) | Self::Facts(hosts, _) | Self::Act { hosts, .. } => hosts,
@@ -233,7 +235,6 @@ pub enum VerificationPhase {
 pub struct SiteSnapshot {
     /// The lists of keys, from the first.
     pub keys: Vec<Signed<KeyList>>,
-    /// The manifests.
     pub manifests: Vec<Signed<DeployManifest>>,
     /// The newest deploy.
     #[serde(rename = "turn")]
@@ -247,7 +248,6 @@ pub struct SiteSnapshot {
 /// A host that obeys a site.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SiteHost {
-    /// Its report.
     pub report: HostReport,
     /// Its last permit.
     pub permit: Option<HostPermit>,
@@ -278,7 +278,6 @@ pub enum PlannedOutcome {
 /// One change in the plan of a host, as rollouts read it. It has no contents of files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedLine {
-    /// The resource.
     pub resource: String,
     /// What would happen to it.
     pub outcome: PlannedOutcome,
@@ -304,7 +303,6 @@ pub struct PlanAdditions {
     pub shared: SharedChanges,
 }
 
-/// The plan of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPlan {
     /// Why the graph is not valid on this host.

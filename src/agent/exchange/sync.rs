@@ -35,7 +35,6 @@ pub struct ExchangeSync<P, C> {
     /// This host's replica of the store.
     pub store: Arc<StoreHandle>,
     pub mesh: ClusterId,
-    /// This host.
     pub host: HostName,
 }
 

@@ -54,7 +54,6 @@ impl RunCounters {
 pub(super) struct EventReporter {
     /// The event history.
     pub(super) events: Arc<EventHistory>,
-    /// The counters.
     pub(super) counters: Arc<RunCounters>,
     /// A file to which `true` or `false` is appended when convergence changes.
     pub(super) status_file: Option<PathBuf>,

@@ -28,7 +28,6 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct PauseState {
-    /// The pauses in force.
     pub(crate) in_force: Vec<HostPause>,
     pub(crate) paused: PausedVertices,
     pub(super) review_at: Option<Instant>,

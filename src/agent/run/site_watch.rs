@@ -34,7 +34,6 @@ pub(super) enum SiteChange {
     Host,
 }
 
-/// The watches of a site.
 pub(super) struct SiteWatch {
     pub(super) edits: InputGate,
     pub(super) host_files: InputGate,

@@ -141,7 +141,6 @@ impl Default for RulesOfRelease04 {
 pub struct HostIndex {
     #[serde(flatten, skip_deserializing)]
     rules: RulesOfRelease04,
-    /// The resources of this host.
     pub resources: Vec<IndexedResource>,
     /// The resources that it exports.
     pub exports: Vec<StoredId>,

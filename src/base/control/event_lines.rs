@@ -18,14 +18,12 @@ pub enum EventLine {
     Told(EventRecord),
     /// The number of missing events of one host.
     Lost {
-        /// The host.
         host: String,
         /// Number of missing events.
         missed: u64,
     },
     /// A note about a followed host.
     Note {
-        /// The host.
         host: String,
         /// The text.
         note: String,

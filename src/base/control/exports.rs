@@ -22,7 +22,6 @@ pub struct ExportList {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListedExport {
-    /// The host that exports it.
     pub host: String,
     /// That host is no longer a member.
     pub gone: bool,

@@ -12,7 +12,6 @@ pub enum HostControlRequest {
     Select {
         /// Names and patterns.
         names: Vec<String>,
-        /// Paths.
         paths: Vec<std::path::PathBuf>,
     },
     /// Obey the pauses and accepted removals on disk. The answer lists the paused resources whose repair had begun.
@@ -20,7 +19,6 @@ pub enum HostControlRequest {
     ReadPauses,
     /// A [`PendingWork`] for each of these paused resources that has some.
     Preview {
-        /// The resources.
         resources: Vec<String>,
         /// Always false. An agent of 0.4.0 cannot decode the request without it.
         #[serde(default)]
@@ -57,7 +55,6 @@ pub struct EnforcedGraph {
 /// The work that the end of its pause brings for a resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingWork {
-    /// The resource.
     pub resource: String,
     /// The difference, or the refresh that is due.
     pub drift: String,

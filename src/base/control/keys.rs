@@ -90,7 +90,6 @@ pub struct KeysDeleted {
     pub deleted: u32,
 }
 
-/// One line of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum WatchLine {

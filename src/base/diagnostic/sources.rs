@@ -12,9 +12,7 @@ const CONTEXT_CHARS: usize = 100;
 pub struct SourceLocation {
     /// The number of the file among those of the graph. Each use of a module has its own.
     pub source: u32,
-    /// The line.
     pub line: u32,
-    /// The column.
     pub column: u32,
 }
 

@@ -22,7 +22,6 @@ pub enum RecordedDrift {
     ReportedOnly(String),
     /// The rest of a sentence that starts with "would".
     Prediction(String),
-    /// A service failed.
     ServiceFailed,
     /// A remnant is being pruned.
     Undeclared {

@@ -16,7 +16,6 @@ use tokio::time::Instant;
 
 use crate::cli::{args, print};
 
-/// Names of the hosts.
 const HOST_NAMES: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
 /// Longest time for one step of the demonstration.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);

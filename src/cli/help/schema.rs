@@ -24,7 +24,6 @@ pub fn run(args: &SchemaArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     output.print(&schema(&args.site.kinds(None)?), out).map(|()| Exit::Done)
 }
 
-/// The schema.
 pub fn schema(kinds: &[&KindInfo]) -> Value {
     let mut kinds: Map<_, _> =
         kinds.iter().map(|info| (info.name.to_owned(), described(list_of(resource(info)), info.summary))).collect();

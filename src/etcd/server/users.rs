@@ -12,7 +12,6 @@ use crate::access::{Caller, Rights};
 use crate::server::peer_user::peer_uid;
 use crate::status::Status;
 
-/// Connections of one user.
 const USER_CONNECTIONS_MAX: usize = 256;
 /// Lock calls of one user. Even with a stream of renewals for each, a gRPC connection has room left for Unlock.
 const USER_LOCK_CALLS_MAX: usize = 500;

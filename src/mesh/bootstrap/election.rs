@@ -48,21 +48,14 @@ pub(super) enum ElectionEvent {
         request_id: u64,
     },
     /// A host with the right secret has answered a request.
-    Answer {
-        /// Its address.
-        address: SocketAddr,
-        answer: BootstrapAnswer,
-    },
+    Answer { address: SocketAddr, answer: BootstrapAnswer },
     /// A request got no valid answer.
     NoAnswer {
         /// The address that was asked.
         address: SocketAddr,
     },
     /// A host uses another secret.
-    WrongSecret {
-        /// Its address.
-        address: SocketAddr,
-    },
+    WrongSecret { address: SocketAddr },
     /// The vote is saved and survives a crash.
     VoteSaved,
 }

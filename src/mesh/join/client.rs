@@ -39,7 +39,6 @@ const BUSY_DELAY_MAX: Duration = Duration::from_secs(12);
 /// Limit for the addresses that servers refer this host to.
 const REFERRALS_MAX: usize = 64;
 
-/// The result of joining.
 #[derive(Debug)]
 pub struct JoinResult {
     /// The feature level of the mesh, if the master has named it.

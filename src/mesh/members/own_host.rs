@@ -22,7 +22,6 @@ pub struct OwnHost {
 
 #[cfg(test)]
 impl OwnHost {
-    /// A host of a test.
     pub(crate) fn in_test(cluster: ClusterId, peer: PeerId, name: &str) -> Self {
         let name = HostName::parse(name).expect("tests use valid host names");
         Self { cluster, peer, name, zone: Vec::new(), versions: super::versions::SUPPORTED_LEVELS }

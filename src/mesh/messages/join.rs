@@ -105,7 +105,6 @@ pub struct SignedRequest {
 pub struct JoinRequest {
     /// The token id.
     pub token: String,
-    /// The cluster to join.
     pub cluster: HexId,
     /// The host name.
     pub host: String,

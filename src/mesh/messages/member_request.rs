@@ -66,10 +66,7 @@ pub enum MemberResponse {
     /// The answer of the leader.
     Leader(LeaderResponse),
     /// Whether the lease is renewed. If not, it has ended.
-    Lease {
-        /// It is renewed.
-        renewed: bool,
-    },
+    Lease { renewed: bool },
     /// The time until a lease ends.
     LeaseTimeLeft {
         /// Milliseconds; 0 if it has ended.

@@ -171,7 +171,6 @@ pub struct CollectedExports {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CollectedExport {
-    /// The host that exports it.
     pub host: String,
     /// The kind of resource.
     pub kind: String,

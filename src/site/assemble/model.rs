@@ -232,7 +232,6 @@ impl<'d> DeclaredResource<'d> {
 /// Why a name in the file has no vertex.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MissingVertex {
-    /// It is for other hosts.
     OtherHost,
     /// It has errors, which have been reported.
     Invalid,

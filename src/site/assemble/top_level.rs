@@ -41,7 +41,6 @@ pub(super) const SECOND_FORMAT_KEYS: [&str; 15] = [
 /// The usual name of a graph file. Its directory says more about the graph.
 const USUAL_FILE_STEM: &str = "graph";
 
-/// The top-level keys.
 pub(super) struct TopLevelKeys<'d> {
     pub(super) name: String,
     pub(super) format: GraphFormat,

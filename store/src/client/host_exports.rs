@@ -31,27 +31,17 @@ pub enum InvalidExport {
     /// The kind or name is invalid.
     #[error("{kind}[{name}]: {source}")]
     InvalidName {
-        /// The kind.
         kind: String,
-        /// The name.
         name: String,
         /// Why it is invalid.
         source: InvalidKey,
     },
     /// Two exports have the same kind and name.
     #[error("{kind}[{name}]: it is exported twice")]
-    Duplicate {
-        /// The kind.
-        kind: String,
-        /// The name.
-        name: String,
-    },
-    /// One export is too large.
+    Duplicate { kind: String, name: String },
     #[error("{kind}[{name}]: the export has {bytes} bytes, at most {VALUE_BYTES_MAX} are allowed")]
     TooLarge {
-        /// The kind.
         kind: String,
-        /// The name.
         name: String,
         /// Its size in bytes.
         bytes: usize,

@@ -26,11 +26,9 @@ pub struct ExportView {
 /// An export in a view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ViewedExport<'a> {
-    /// The exporting host.
     pub host: &'a str,
     /// The kind of resource.
     pub kind: &'a str,
-    /// Its name.
     pub name: &'a str,
     /// The exported contents.
     pub value: &'a ValueBytes,

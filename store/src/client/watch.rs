@@ -22,7 +22,6 @@ use crate::state::range_reads::unchanged_until;
 /// Selects the keys of a watch. Each other key costs only a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Filter {
-    /// This key.
     Key(String),
     /// All keys with this prefix. An empty prefix selects every key.
     Prefix(String),

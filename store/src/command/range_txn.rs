@@ -38,12 +38,10 @@ pub struct RangeCompare {
 pub enum Operand {
     /// A value. Values are ordered by their bytes.
     Value(ValueBytes),
-    /// A number.
     Number(EntryNumber, i64),
 }
 
 numbered! {
-    /// One of the numbers of an entry.
     EntryNumber {
         /// Number of writes.
         Version = 1 "version",
@@ -87,11 +85,9 @@ numbered! {
 /// One operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RangeOp {
-    /// Reads a range.
     Read(RangeRead),
     /// Writes a key.
     Put(RangePut),
-    /// Deletes a range.
     Delete {
         /// The keys.
         range: KeyRange,
@@ -143,7 +139,6 @@ impl RangeRead {
 /// Writes a key of `k/`. It must exist if its value or lease is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangePut {
-    /// The key.
     pub key: Key,
     /// `None` keeps the value.
     pub value: Option<ValueBytes>,
@@ -160,7 +155,6 @@ pub enum PutLease {
     Without,
     /// The one that it had.
     Kept,
-    /// This shared lease.
     Shared(LeaseId),
 }
 

@@ -5,9 +5,7 @@ use crate::model::outcome::numbered;
 numbered! {
     /// How the present number or value must compare to the given one.
     Relation {
-        /// Equal.
         Equal = 1 "=",
-        /// Not equal.
         NotEqual = 2 "!=",
         /// Less than the given one.
         Less = 3 "<",

@@ -25,7 +25,6 @@ pub const REPORT_AGAIN_MS: u64 = 1_000;
 /// time that it missed does not count for any lease. The caller has to check at least four times as often.
 pub const CHECK_GAP_MS_MAX: u64 = 2_000;
 
-/// One lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TrackedLease {
     ttl_ms: u64,

@@ -16,7 +16,6 @@ pub struct LeaseId(pub u64);
 /// The value of a key, with its revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyEntry {
-    /// The value.
     pub value: ValueBytes,
     /// Revision at which the key was created, after its last deletion.
     pub create_revision: Revision,

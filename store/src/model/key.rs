@@ -362,7 +362,6 @@ impl Key {
         Self::of_text("_/ideal")
     }
 
-    /// The key of the feature level.
     #[must_use]
     pub fn feature_level() -> Self {
         Self::of_text(FEATURE_LEVEL)

@@ -8,7 +8,6 @@ use crate::model::revision::Revision;
 
 pub use mgmt_consensus::pki::PeerRole;
 
-/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandOutcome {
     /// The revision at which it was applied. For a repeated command, that is the first time.
@@ -174,9 +173,7 @@ numbered! {
         Lock = 2 "lock",
         /// A host in the registry.
         Peer = 3 "host",
-        /// A token.
         Token = 4 "token",
-        /// A rule.
         Rule = 5 "rule",
         /// A session. It may have been closed; then the store does not know whether the command was applied.
         Session = 6 "session",

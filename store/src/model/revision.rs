@@ -10,7 +10,6 @@ impl Revision {
     /// The state before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The next revision.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))

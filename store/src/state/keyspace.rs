@@ -385,7 +385,6 @@ impl CommandContext<'_> {
         self.events.push(KeyEvent { revision: self.tables.revision, key, change, previous });
     }
 
-    /// Writes a record.
     fn write_record(&mut self, key: Key, record: &impl StoredRecord) {
         self.write_key(key, record.encode(), None);
     }

@@ -26,7 +26,6 @@ const CHECKED_BYTES: usize = 28;
 /// Frames start at multiples of this.
 pub(super) const ALIGN: usize = 8;
 
-/// The kind of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum JournalFrameKind {
     /// A batch of records.

@@ -49,11 +49,8 @@ const NUMBER_MAX: u32 = u32::MAX / 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file} is damaged at offset {offset}: {reason}")]
 pub struct JournalDamage {
-    /// The file.
     pub file: String,
-    /// The offset in it.
     pub offset: u64,
-    /// The reason.
     pub reason: String,
 }
 
@@ -75,7 +72,6 @@ pub enum LogOpenError {
     /// A file cannot be read.
     #[error("cannot read {file}: {source}")]
     Disk {
-        /// The file.
         file: String,
         /// The error from the disk.
         source: io::Error,
@@ -145,7 +141,6 @@ pub(crate) struct RecoveredJournal {
     pub(super) frame_key: FrameKey,
 }
 
-/// Recovers a journal.
 pub(crate) fn recover_journal(
     slots: &mut dyn JournalSlots,
     incarnation: Incarnation,

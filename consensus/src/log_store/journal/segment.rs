@@ -47,7 +47,6 @@ impl SegmentHeader {
         Self { format: FORMAT, number, incarnation, first_sequence, file_bytes, salt }
     }
 
-    /// The key of the frames in this segment.
     pub(super) fn frame_key(&self) -> FrameKey {
         FrameKey::new(self.incarnation, Some(self.salt))
     }

@@ -56,7 +56,6 @@ struct Residents {
     idle_timer: Option<JoinHandle<()>>,
 }
 
-/// One call of a module.
 #[derive(Serialize)]
 pub(super) struct ModuleCall<'a> {
     #[serde(skip)]

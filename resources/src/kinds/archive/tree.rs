@@ -56,7 +56,6 @@ impl TreeWriter {
         }
     }
 
-    /// Writes one member.
     pub(super) fn write_member(&mut self, member: &ArchiveMember, contents: &mut dyn Read) -> Result<(), Fault> {
         self.count += 1;
         self.is_empty &= member.path.as_os_str().is_empty();

@@ -28,7 +28,6 @@ pub(super) struct CommandLine {
 /// What is wrong with a command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CommandLineError {
-    /// It is empty.
     Empty,
     /// A quote is not closed. The text is split at white space instead, as the original mgmt does.
     UnclosedQuote,

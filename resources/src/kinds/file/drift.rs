@@ -120,7 +120,6 @@ pub(crate) struct FileDrift {
     pub(super) has_same_source: bool,
 }
 
-/// One difference.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FileDifference {
     Missing,

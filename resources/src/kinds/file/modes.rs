@@ -45,7 +45,6 @@ enum Bits {
 }
 
 impl FileMode {
-    /// Parses a mode.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.starts_with(|first: char| first.is_ascii_digit()) {
             let digits = text.strip_prefix("0o").unwrap_or(text);

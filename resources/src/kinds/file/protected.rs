@@ -21,7 +21,6 @@ pub(super) struct ProtectedPaths(Vec<PathBuf>);
 pub(super) enum PathRelation<'a> {
     /// Neither contains the other.
     Unrelated,
-    /// The path contains this protected path.
     ContainsProtected(&'a Path),
     /// The path is this protected path, or is below it.
     InProtected(&'a Path),

@@ -33,7 +33,6 @@ const EVENT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// A larger file is no list of settings, and its lines are not compared.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
 
-/// The result of one step.
 #[derive(Debug)]
 pub enum StepResult {
     Held,

@@ -120,7 +120,6 @@ impl Default for CallRules {
     }
 }
 
-/// One parameter.
 #[derive(Debug)]
 pub struct Parameter {
     /// The key in a graph file.

@@ -53,7 +53,6 @@ impl InitScript {
         (unit.file_state == "generated").then_some(Self { name, tool })
     }
 
-    /// The name of the script.
     #[must_use]
     pub(super) fn name(&self) -> &str {
         &self.name

@@ -16,7 +16,6 @@ use crate::deploy::signed::trust::SiteTrust;
 pub struct PinnedLabels {
     /// The identity with which the host has joined; empty before that.
     pub peer: String,
-    /// The labels.
     pub labels: HostLabels,
     /// The time of the last signed command that has changed them. No older one counts.
     #[serde(default)]

@@ -22,7 +22,6 @@ pub struct OperatorCommand {
     pub site: ContentHash,
     /// When it was signed, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The hosts that it is for.
     pub hosts: HostSelector,
     pub action: OperatorAction,
 }

@@ -46,7 +46,6 @@ pub const RESOURCE_KEY_DOCS: [KeyDoc; 8] = [
     ),
 ];
 
-/// Keys of an edge.
 pub const EDGE_KEY_DOCS: [KeyDoc; 4] = [
     key_doc("name", "", "A note for readers of the file."),
     key_doc("from", "", "The resource that comes first: a map of kind and name."),

@@ -29,7 +29,6 @@ impl FailedAttempts {
         Some((*oldest + WINDOW).saturating_duration_since(now))
     }
 
-    /// Records a failed attempt.
     pub(super) fn record_failure(&mut self, address: IpAddr, now: Instant) {
         let address = network_of(address);
         if self.0.len() >= NETWORKS_MAX && !self.0.contains_key(&address) {

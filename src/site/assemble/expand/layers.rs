@@ -16,7 +16,6 @@ use crate::jinja::{Datum, Marks, Unavailable};
 use crate::secrets::{SecretError, is_secret_file};
 use crate::site_files::SiteFile;
 
-/// The keys of a layer.
 pub const LAYER_KEYS: [&str; 7] = ["hosts", "when", "values", "file", "optional", "as", "public"];
 /// The name of `--set` in positions.
 const ARGUMENTS: &str = "--set";

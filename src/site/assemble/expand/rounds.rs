@@ -14,7 +14,6 @@ use crate::jinja::{DataEntry, DataType, Datum, Marks, TextPiece, Unavailable, Va
 /// What a round of a loop counts against the limit of nodes.
 const ROUND_NODES: usize = 2;
 
-/// One round of an item.
 pub(super) struct ItemRound {
     pub(super) scope: Arc<ValueScope>,
     /// Whether `hosts` and `when` hold.

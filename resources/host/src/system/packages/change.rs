@@ -102,7 +102,6 @@ impl UpgradePreview {
 pub(super) enum PackageAction {
     /// Installs packages, or changes their version.
     Install,
-    /// Removes packages.
     Remove,
 }
 

@@ -281,7 +281,6 @@ impl DnfBackend {
             .collect())
     }
 
-    /// Runs one transaction.
     pub(super) async fn run_transaction(
         &self,
         action: PackageAction,

@@ -63,7 +63,6 @@ struct Watcher {
 /// Which changes of available versions matter to a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VersionInterest {
-    /// None.
     None,
     /// Whether any version is available, while the package is not installed.
     IfMissing,

@@ -47,7 +47,6 @@ pub(super) struct WatchMode {
     pub(super) follow: bool,
 }
 
-/// The result of adding a watch.
 #[derive(Debug)]
 pub(super) enum AddWatchResult {
     /// The directory is watched. Paths that lead to the same inode get the same descriptor.

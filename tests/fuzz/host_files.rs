@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use mgmt_agent::prune::refers_to;
+use mgmt_host::system::listeners::parse_listener;
 use mgmt_host::system::watches::origins::examine::{changed_names, marked_directory, process_stat, systemd_cgroup};
-use mgmt_resources::kinds::svc::parse_listener;
 
 /// Reads the input as each file in `/proc`, and as the name of a process, which any user can choose.
 pub fn proc_files(bytes: &[u8]) {

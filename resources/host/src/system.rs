@@ -9,6 +9,7 @@ pub mod hex;
 pub mod host_names;
 pub mod keeper;
 pub mod lines;
+pub mod listeners;
 pub(crate) mod observation;
 pub mod packages;
 pub mod paths;

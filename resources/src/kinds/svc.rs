@@ -50,7 +50,6 @@ use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::traits::{KindTraits, Subject};
 use crate::uncompared::Uncompared;
 
-pub use crate::kinds::common::socket_ports::listeners::parse_listener;
 pub use crate::kinds::common::unit_settings::environment_files_in;
 
 /// How a plan describes a refresh.
@@ -101,7 +100,7 @@ that was running does not keep running.
 With `state: running`, mgmt starts a failed part that the wrapper wants. If that part has never run, and other parts
 work, its failure is only a WARNING. So is a part that somebody has stopped, because it may be a fenced database: mgmt
 leaves it stopped, and a refresh restarts only the other parts. To manage a part separately, declare it with its own
-`state`, for example `postgresql@15-old`.
+`state`, for example `postgresql@15-old`. When the wrapper itself starts, systemd starts all parts that it wants.
 
 ## Reloading and restarting
 

@@ -1,6 +1,4 @@
 //! What was wrong with a host before a change, and what verification therefore does not blame on the change. Pure.
-//!
-//! Every front end saves a [`Baseline`] within the state of its change, so a new field needs no other stored format.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +10,7 @@ use mgmt_engine::report::VertexState;
 use mgmt_resources::traits::Subject;
 use serde::{Deserialize, Serialize};
 
+use super::rules::HostBefore;
 use crate::kinds::subject_of;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +30,8 @@ pub struct Baseline {
     /// If the change only revokes people's access: the resources that do so. Verification ignores all others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revocations: Option<BTreeSet<String>>,
+    #[serde(default, skip_serializing_if = "HostBefore::is_empty")]
+    pub host: HostBefore,
 }
 
 /// What earlier versions have left open. Only deploys keep track of that.

@@ -53,6 +53,36 @@ fn resources(script: &str, motd: &str, parameters: &str) -> String {
 }
 
 #[test]
+fn a_crash_while_the_agent_is_down_is_blamed_on_the_change() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    for (restart, parameters) in [("always", "state: running"), ("no", "refresh: restart")] {
+        let unit = format!("[Service]\nExecStart=sh /srv/app.sh\nRestart={restart}\nRestartSec=1\n");
+        let preparation = format!(
+            "echo '{unit}' >/etc/systemd/system/app.service; echo '{WORKING}' >/srv/app.sh; systemctl start app"
+        );
+        let app = CrashedApp { host: with_agent(&preparation, &resources(WORKING, "one", parameters)), parameters };
+        let kill_agent = "sleep 2; mkdir /run/killed && systemctl kill -s KILL mgmt; exit 1";
+        app.apply(kill_agent, "one").shows(1, &["svc[app]", "Rolled back to version 1"]);
+        app.host.wait_for("systemctl is-active app", "active");
+    }
+}
+
+#[test]
+fn a_service_that_a_socket_starts_may_exit_when_it_is_idle() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let preparation = format!(
+        r"cd /etc/systemd/system; echo '{WORKING}' >/srv/app.sh
+        printf '[Service]\nExecStart=sh /srv/app.sh\n' >app.service
+        printf '[Socket]\nListenStream=127.0.0.1:8099\n' >app.socket
+        systemctl start app.socket app"
+    );
+    let parameters = "refresh: restart";
+    let app = CrashedApp { host: with_agent(&preparation, &resources(WORKING, "one", parameters)), parameters };
+    app.apply("sleep 2; exit 1", "one").shows(1, &["svc[app]", "Rolled back to version 1"]);
+    app.apply("sleep 2", "one").shows(0, &["refreshed: restarted", "is verified"]);
+}
+
+#[test]
 fn a_service_in_a_restart_loop_must_recover_after_a_fix() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let app = CrashedApp::boot("100ms", "state: running");

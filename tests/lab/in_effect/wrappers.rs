@@ -21,7 +21,11 @@ fn resources(script: &str) -> String {
 }
 
 fn apply(host: &SystemdHost, script: &str) -> ProgramOutput {
-    host.write("/srv/site/graph.yaml", &format!("resources: {{{}}}", resources(script)));
+    apply_resources(host, &resources(script))
+}
+
+fn apply_resources(host: &SystemdHost, resources: &str) -> ProgramOutput {
+    host.write("/srv/site/graph.yaml", &format!("resources: {{{resources}}}"));
     host.run_any(&["sh", "-c", "mgmt apply --agent /srv/site --yes --rollback --soak 3s 2>&1"])
 }
 
@@ -56,6 +60,27 @@ fn a_stopped_part_is_a_warning_and_stays_stopped() {
     assert_eq!(states(&host), "active inactive\n");
     host.sh("pgrep -f '^sleep 1d'; systemctl start db@b");
     host.wait_for("mgmt status --check || true", "MGMT OK");
+}
+
+#[test]
+fn a_refresh_does_not_start_a_part_that_is_declared_stopped() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = with_agent(UNITS, &resources(WORKING));
+    let fenced = |script| resources(script).replace("running}", "running}, {name: db@b, state: stopped}");
+    apply_resources(&host, &fenced(WORKING)).expect_code(0);
+    let starts = || host.sh("journalctl --sync; journalctl -u db@b -o cat | grep -c ^Starting");
+    let before = starts();
+    apply_resources(&host, &fenced("exec sleep 1d")).shows(0, &["refreshed: restarted", "is verified"]);
+    assert_eq!((starts(), &*states(&host)), (before, "active inactive\n"));
+    host.sh("pgrep -f '^sleep 1d'");
+}
+
+#[test]
+fn the_rollback_of_a_start_stops_the_parts() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = with_agent(UNITS, "noop: [{name: a}]");
+    apply(&host, "mkdir /run/first && exec sleep infinity; sleep 2; exit 1").shows(1, &["Rolled back to version 1"]);
+    assert_eq!(host.sh("systemctl is-active db db@a db@b | xargs"), "inactive inactive inactive\n");
 }
 
 #[test]

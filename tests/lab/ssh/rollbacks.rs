@@ -92,6 +92,7 @@ fn a_failed_change_is_rolled_back_on_request_and_after_an_interruption() {
     let drop_in = "/etc/systemd/system/app.service.d/restart.conf";
     a.write(drop_in, "[Service]\nRestart=always\nRestartSec=1\n");
     write_service(&hosts, "3; exit 0");
+    hosts.expect("sed -i 's/state: running/&, worker: true/' /srv/site/graph.yaml", 0, &[]);
     hosts.expect(&format!("{APPLY} --soak 8s --json"), 0, &[r#""result":"verified""#]);
 
     // A crash ends the verification, long before systemd restarts the service.

@@ -1,14 +1,11 @@
 //! The ports of a socket unit, as systemd has loaded them and as the kernel shows them.
 
-pub(in crate::kinds) mod listeners;
-
 use std::collections::BTreeSet;
 
 use mgmt_engine::resource::Fault;
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::listeners::TcpListeners;
 use mgmt_host::system::systemd::{ActiveState, ServiceManager, SystemdUnit};
-
-use listeners::TcpListeners;
 
 pub(in crate::kinds) const SYSTEMD_PID: u32 = 1;
 /// With other values of these properties, a socket's listeners are not in the host's TCP tables.

@@ -25,12 +25,17 @@ pub(super) struct UnitParts {
     idle: Vec<SystemdUnit>,
 }
 
+/// A unit with a process of its own has no parts.
+fn is_wrapper(unit: &SystemdUnit) -> bool {
+    unit.active == ActiveState::Active && (unit.sub_state == "exited" || unit.id.ends_with(".target"))
+}
+
 impl Svc {
-    /// Reads and follows the parts. A unit with a process of its own has none.
+    /// Reads and follows the parts.
     pub(super) async fn read_parts(&self, unit: &SystemdUnit) -> Result<UnitParts, Fault> {
         let manager = self.manager();
         let mut parts = UnitParts::default();
-        if unit.active != ActiveState::Active || !(unit.sub_state == "exited" || unit.id.ends_with(".target")) {
+        if !is_wrapper(unit) {
             return Ok(parts);
         }
         for (name, is_wanted) in unit.parts.iter().filter(|(name, _)| !manager.is_claimed(name)) {
@@ -126,7 +131,17 @@ impl Svc {
 
     /// Restarts the unit with its parts. Restarting the wrapper itself would also start a part that somebody has stopped.
     pub(super) async fn restart_with_parts(&self, unit: &SystemdUnit, context: &ApplyContext) -> Result<(), Fault> {
-        let parts = self.read_parts(unit).await?;
+        let mut parts = self.read_parts(unit).await?;
+        for (name, is_wanted) in
+            unit.parts.iter().filter(|(name, _)| is_wrapper(unit) && self.manager().is_claimed(name))
+        {
+            let part = self.manager().read_unit(name).await?;
+            match part.active {
+                ActiveState::Inactive | ActiveState::Failed => parts.stopped.extend(is_wanted.then_some(part)),
+                _ => parts.running.push(part),
+            }
+        }
+        self.keep_parts(unit).await?;
         for part in &parts.running {
             keep_unit_state(&self.host, self.session, &part.id).await?;
             prepare_start(self.manager(), &part.id, context).await?;
@@ -137,6 +152,14 @@ impl Svc {
         }
         for part in &parts.running {
             self.run_whole_job(JobType::Restart, &part.id, context).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the state of the wanted parts in the restore point, before a job of the unit starts them.
+    pub(super) async fn keep_parts(&self, unit: &SystemdUnit) -> Result<(), Fault> {
+        for (name, _) in unit.parts.iter().filter(|(_, is_wanted)| **is_wanted) {
+            keep_unit_state(&self.host, self.session, name).await?;
         }
         Ok(())
     }

@@ -248,7 +248,9 @@ impl Svc {
 
     async fn start_held(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
         let started_before = self.history.record_start();
-        prepare_start(self.manager(), &self.checked_unit().await?.id, context).await?;
+        let unit = self.checked_unit().await?;
+        self.keep_parts(&unit).await?;
+        prepare_start(self.manager(), &unit.id, context).await?;
         let mut started = self.run_job(JobType::Start, &self.unit, context).await;
         if let Err(fault) = &started {
             // systemd refuses a unit that has been started too often in a short time: the unit fails, and there was no

@@ -36,12 +36,16 @@ pub(super) async fn prepare_start(manager: &ServiceManager, unit: &str, context:
 }
 
 impl Svc {
-    fn role(&self) -> ServiceRole {
-        ServiceRole { is_kept_running: self.desired.state == Some(RunState::Running), is_worker: self.is_worker }
+    /// A service that a socket or timer starts on demand may exit when it is idle.
+    fn role(&self, unit: &SystemdUnit) -> ServiceRole {
+        let is_kept_running = self.desired.state == Some(RunState::Running);
+        let is_on_demand = !is_kept_running && !unit.triggered_by.is_empty();
+        ServiceRole { is_kept_running, is_worker: self.is_worker || is_on_demand }
     }
 
     pub(super) async fn follow_runs(&self, unit: &SystemdUnit, is_part: bool) -> Result<(), Fault> {
-        let service = FollowedService { owner: self.unit.clone(), unit: unit.id.clone(), is_part, role: self.role() };
+        let service =
+            FollowedService { owner: self.unit.clone(), unit: unit.id.clone(), is_part, role: self.role(unit) };
         self.manager().follow_runs(self.history.subscriber(), service, unit).await
     }
 
@@ -59,7 +63,8 @@ impl Svc {
     ) -> Result<Option<CheckResult<UnitDrift>>, Fault> {
         let name = &unit.id;
         let is_plan = context.purpose != Purpose::Converge;
-        let role = ServiceRole { is_kept_running: self.role().is_kept_running && !needs_repair, ..self.role() };
+        let mut role = self.role(unit);
+        role.is_kept_running &= !needs_repair;
         let verdict = self.manager().with_runs(name, |runs| runs.judge(&RunRules::OF_CHECK, role, Instant::now()));
         Ok(match verdict {
             RunVerdict::NeedsRestart => {

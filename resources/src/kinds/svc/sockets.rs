@@ -12,10 +12,10 @@ use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::accounts::config_files::PresentFiles;
 use mgmt_host::system::accounts::sshd_config::{self, SshdConfig};
 use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::listeners::TcpListeners;
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, ServiceManager, SystemdUnit};
 
 use super::runs::prepare_start;
-use crate::kinds::common::socket_ports::listeners::TcpListeners;
 use crate::kinds::common::socket_ports::{Addresses, SYSTEMD_PID, list_ports};
 use crate::kinds::common::unit_state::keep_unit_state;
 

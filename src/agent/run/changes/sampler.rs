@@ -25,8 +25,9 @@ use crate::change::directory::ChangeDirectory;
 use crate::change::machine::VerificationSample;
 use crate::change::notes::Unverified;
 use crate::change::rescue::Rescue;
+use crate::change::rules::{HostBefore, Objection, RuleInput, objections};
 use crate::change::unloaded_files::{UnloadedFile, unloaded_files};
-use crate::change::verification::{ResourceHealth, VerificationPolicy};
+use crate::change::verification::ResourceHealth;
 use crate::run::running_graph::{POLL_INTERVAL, RunningGraph};
 use crate::run::site_switch::SiteSwitch;
 
@@ -102,7 +103,7 @@ impl ChangeSampler {
     pub(in crate::run) fn is_applying(&mut self, terms: &ChangeTerms) -> bool {
         let start = Instant::now();
         self.running.engine.flush();
-        let excused = self.excused(&terms.baseline, &self.judge_services(&terms.policy), &[]);
+        let excused = self.excused(&terms.baseline, &self.judge_services(terms), &[]);
         let has_work = self.running.has_work(|it| !(is_pending_service(it) && excused.ignores(&it.name)));
         self.sample_cost = start.elapsed();
         has_work || (self.running.refusal().is_none() && self.has_new_input())
@@ -118,19 +119,32 @@ impl ChangeSampler {
         unloaded_files(&running.records.change_log.changed(), &running.records.index(), &running.host.machine)
     }
 
-    fn judge_services(&self, policy: &VerificationPolicy) -> Vec<(String, JudgedService)> {
+    /// Call it right before a change, for its baseline.
+    pub(in crate::run) fn host_before(running: &RunningGraph) -> HostBefore {
+        let services = followed_services(running, &RunRules::OF_CHECK).map(|(_, service)| service);
+        block_in_place(|| HostBefore::read(&Vec::from_iter(services)))
+    }
+
+    fn judge_services(&self, ChangeTerms { policy, baseline, .. }: &ChangeTerms) -> Vec<(String, JudgedService)> {
         let rules = RunRules { since: Some(self.began), window: policy.service_soak, crashes_max: policy.failures_max };
-        let systemd = &self.running.host.systemd;
         let index = self.running.records.index();
-        let judged =
-            [(systemd.system(), false), (systemd.session(), true)].into_iter().flat_map(|(manager, session)| {
-                manager
-                    .judge_services(&rules)
-                    .into_iter()
-                    .map(move |it| (exclusive_name(&it.service.owner, session), it))
-            });
-        let notable = judged.filter(|(_, it)| it.was_failing || it.verdict != RunVerdict::Up);
-        notable.filter_map(|(object, it)| Some((index.owner_of(&object)?.to_string(), it))).collect()
+        let mut notable = Vec::new();
+        for (object, mut it) in followed_services(&self.running, &rules) {
+            // It crashed during the change, while no agent was running.
+            if it.was_failing
+                && self.start == ChangeStart::Restart
+                && !baseline.host.crashing.contains(&it.service.unit)
+            {
+                it.was_failing = false;
+                if let Some(crash) = it.last_crash.take().filter(|_| !it.service.role.is_kept_running) {
+                    it.verdict = RunVerdict::Failed(crash);
+                }
+            }
+            if it.is_touched || it.was_failing || it.verdict != RunVerdict::Up {
+                notable.extend(index.owner_of(&object).map(|id| (id.to_string(), it)));
+            }
+        }
+        notable
     }
 
     /// The baseline as it counts now. A service that had been crashing is excused even if it was running when the change
@@ -161,7 +175,7 @@ impl ChangeSampler {
         let mut facts = running.health_of(&vertices);
         let notable: BTreeSet<_> = facts.resources.iter().map(|it| &it.name).collect();
         self.cured.extend(terms.baseline.ignored.iter().filter(|name| !notable.contains(name)).cloned());
-        let mut services = self.judge_services(&terms.policy);
+        let mut services = self.judge_services(terms);
         let baseline = self.excused(&terms.baseline, &services, &facts.resources);
         services.retain(|(name, it)| !baseline.ignores(name) && !(it.was_failing && it.service.is_part));
         let has_changed = self.has_changed();
@@ -211,6 +225,14 @@ impl ChangeSampler {
     }
 }
 
+/// Each with the exclusive name of its resource's unit.
+fn followed_services(running: &RunningGraph, rules: &RunRules) -> impl Iterator<Item = (String, JudgedService)> {
+    let systemd = &running.host.systemd;
+    [(systemd.system(), false), (systemd.session(), true)].into_iter().flat_map(|(manager, session)| {
+        manager.judge_services(rules).into_iter().map(move |it| (exclusive_name(&it.service.owner, session), it))
+    })
+}
+
 fn cannot_be_refreshed(resource: &ResourceFacts) -> bool {
     use VertexState::{Blocked, Held, Paused};
     matches!(resource.state, Blocked | Held | Paused)
@@ -219,26 +241,18 @@ fn cannot_be_refreshed(resource: &ResourceFacts) -> bool {
 }
 
 impl JudgedHost {
-    fn into_sample(self, has_changed: bool) -> VerificationSample {
+    fn into_sample(self, before: &HostBefore, has_changed: bool) -> VerificationSample {
         let Self { facts, excused, services } = self;
         let mut failure =
             verdict(&facts, Consumer::Verification).conditions_with(Grade::Critical).next().map(ToString::to_string);
         let Some(mut health) = ResourceHealth::judge(&facts, has_changed) else {
             return VerificationSample { failure, ..VerificationSample::default() };
         };
-        for (name, JudgedService { service, verdict, .. }) in services {
-            let unit = &service.unit;
-            match verdict {
-                RunVerdict::Up | RunVerdict::KeepsExiting => {}
-                RunVerdict::Watched(left) => health.service_soak_left = health.service_soak_left.max(left),
-                RunVerdict::Awaits(what) => health.unsettled = Some(format!("{name} waits for {what}")),
-                RunVerdict::NeedsRestart => health.unsettled = Some(format!("{name} needs a restart")),
-                RunVerdict::Failed(why) => {
-                    // The resource's own fault also has the last lines of the journal.
-                    let own = health.failed.iter().find(|(failed, _)| *failed == name).map(|(_, fault)| fault.clone());
-                    let fault = own.unwrap_or_else(|| format!("{unit} {why}; see `journalctl -u {unit}`"));
-                    failure.get_or_insert(format!("{name}: {fault}"));
-                }
+        for objection in block_in_place(|| objections(&RuleInput { before, health: &health, services: &services })) {
+            match objection {
+                Objection::Soaks(left) => health.service_soak_left = health.service_soak_left.max(left),
+                Objection::Waits(what) => health.unsettled = Some(what),
+                Objection::Fails(why) => _ = failure.get_or_insert(why),
             }
         }
         let with = |wanted: Excuse| excused.iter().filter(move |(_, excuse)| *excuse == wanted).map(|(name, _)| name);
@@ -270,7 +284,7 @@ impl ChangedGraph for ChangeSampler {
             self.rest(delay).await;
         }
         let start = Instant::now();
-        let mut sample = self.judge(terms).into_sample(self.has_changed());
+        let mut sample = self.judge(terms).into_sample(&terms.baseline.host, self.has_changed());
         sample.health.take_if(|_| terms.policy.is_patient && self.running.total_pause().is_some());
         if let Some(health) = sample.health.as_mut().filter(|health| health.unsettled.is_none()) {
             health.unsettled = self.has_new_input().then(|| "a new file is being read".to_owned());

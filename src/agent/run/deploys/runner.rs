@@ -258,6 +258,7 @@ impl DeployRunner {
         let Some((_, reached)) = self.reached.take_if(|_| is_claimed) else { return Ok(None) };
         let mut resources = deploys.state().baseline(running.health().resources.iter());
         resources.revocations = revocations;
+        resources.host = ChangeSampler::host_before(running);
         let sampler = ChangeSampler::new(running, ChangeStart::Switch);
         self.executor = ChangeExecutor::new(sampler, &running.state_dir, self.rescue.clone());
         let has_login = deploys.logins.is_present(manifest.hash());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use crate::system::systemd::runs::{RunRules, RunVerdict, ServiceRole, UnitRuns};
+use crate::system::systemd::runs::{RunFailure, RunRules, RunVerdict, ServiceRole, UnitRuns};
 use crate::system::systemd::unit::unit_path;
 
 /// Beyond this many records, those without a subscriber are dropped.
@@ -27,8 +27,12 @@ pub struct FollowedService {
 pub struct JudgedService {
     pub service: FollowedService,
     pub verdict: RunVerdict,
-    /// Whether it had been crashing before the change, and mgmt has not touched it since.
+    /// Whether the change has started, restarted or reloaded it, also through a command or a package's script.
+    pub is_touched: bool,
+    /// Whether it had been crashing before the change, and no resource has touched it since.
     pub was_failing: bool,
+    /// Why it is down, if its last run crashed and nothing follows.
+    pub last_crash: Option<RunFailure>,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +65,9 @@ impl FollowedUnits {
             followers.values().map(move |service| JudgedService {
                 service: service.clone(),
                 verdict: runs.judge(rules, service.role, now),
+                is_touched: runs.is_touched(since) || runs.is_started(since),
                 was_failing: !runs.is_touched(since) && runs.was_failing(since),
+                last_crash: runs.final_crash(),
             })
         });
         judged.collect()

@@ -316,6 +316,16 @@ impl UnitRuns {
         self.runs.iter().filter_map(|run| run.touch).chain(self.awaited_start).any(|touch| touch.at >= since)
     }
 
+    /// Whether anything but systemd's automatic restart has started it since this moment.
+    pub(super) fn is_started(&self, since: Instant) -> bool {
+        self.runs.iter().any(|run| run.began >= since && !run.is_restart)
+    }
+
+    pub(super) fn final_crash(&self) -> Option<RunFailure> {
+        let (end, _) = self.runs.back()?.end.clone().filter(|_| self.phase == Phase::Down && !self.has_job)?;
+        matches!(end, RunEnd::Crash(_)).then_some(RunFailure::Down(end, None))
+    }
+
     /// Whether it had crashed shortly before this moment, or was still down after a crash.
     pub(super) fn was_failing(&self, moment: Instant) -> bool {
         let last = self.runs.iter().rfind(|run| run.began <= moment);

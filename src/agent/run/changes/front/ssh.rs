@@ -247,8 +247,11 @@ impl SentApply {
         let mut sampler = ChangeSampler::new(running, ChangeStart::SingleRun);
         sampler.redeclared =
             earlier.filter(|(id, old)| digests.get(id).is_some_and(|new| new != old)).map(|(id, _)| id).collect();
-        self.applies
-            .update_in_memory(|open| open.baseline.remove(&sampler.redeclared.iter().map(Id::to_string).collect()));
+        let host = ChangeSampler::host_before(running);
+        self.applies.update_in_memory(|open| {
+            open.baseline.remove(&sampler.redeclared.iter().map(Id::to_string).collect());
+            open.baseline.host = host;
+        });
         let front = LocalFront::new(&self.applies, Some(running), self.applies.open_apply()?);
         Some(SentChange { front, executor: self.executor(sampler, &[]), running: Arc::clone(running) })
     }

@@ -17,7 +17,7 @@ use crate::handover::site_directory::StagedSite;
 use crate::handover::site_policy::SitePolicy;
 use crate::handover::terms::ApplyTerms;
 use crate::handover::version::SiteVersion;
-use crate::run::changes::sampler::ChangeStart;
+use crate::run::changes::sampler::{ChangeSampler, ChangeStart};
 use crate::run::running_graph::RunningGraph;
 use crate::run::site_switch::SiteSwitch;
 
@@ -86,7 +86,8 @@ fn with_next_apply(
     adopt_running_site(&mut history, running, &site.path);
     let is_unedited = applies.hand_edits(&order.managed).is_empty();
     let staged = site.stage(&order.copy, history.active_version().and_then(|it| it.hash), &running.state_dir)?;
-    let baseline = Baseline::of(running.health().resources.iter(), OpenInputs::default());
+    let mut baseline = Baseline::of(running.health().resources.iter(), OpenInputs::default());
+    baseline.host = ChangeSampler::host_before(running);
     history.serial += 1;
     let version = next_version(&history, order, &staged, is_unedited);
     history.open = Some(OpenApply {

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use mgmt_engine::resource::Fault;
-use mgmt_host::system::files::paths_in;
+
+use crate::system::files::paths_in;
 
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// The state of a listening socket in those tables.
@@ -13,14 +14,14 @@ const LISTENING: &str = "0A";
 
 /// The port and the inode of each listening socket.
 #[derive(Debug)]
-pub(in crate::kinds) struct TcpListeners(Vec<(u16, String)>);
+pub struct TcpListeners(Vec<(u16, String)>);
 
 impl TcpListeners {
     /// Blocks: a busy server has long tables.
     ///
     /// # Errors
     /// A table cannot be read.
-    pub(in crate::kinds) fn read() -> Result<Self, Fault> {
+    pub fn read() -> Result<Self, Fault> {
         let mut listeners = Vec::new();
         for table in TABLES {
             match fs::read_to_string(table) {
@@ -33,12 +34,12 @@ impl TcpListeners {
         Ok(Self(listeners))
     }
 
-    pub(in crate::kinds) fn ports(&self) -> BTreeSet<u16> {
+    pub fn ports(&self) -> BTreeSet<u16> {
         self.0.iter().map(|(port, _)| *port).collect()
     }
 
     /// The ports of one process. `None` if it has ended, or mgmt may not inspect it.
-    pub(in crate::kinds) fn ports_of(&self, pid: u32) -> Option<BTreeSet<u16>> {
+    pub fn ports_of(&self, pid: u32) -> Option<BTreeSet<u16>> {
         let descriptors = paths_in(Path::new(&format!("/proc/{pid}/fd"))).unwrap_or_default();
         let targets: BTreeSet<_> = descriptors.iter().filter_map(|path| path.read_link().ok()).collect();
         let is_held = |inode: &String| targets.contains(Path::new(&format!("socket:[{inode}]")));

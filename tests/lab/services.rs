@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use mgmt_testkit::health_views::HealthViews;
 use mgmt_testkit::wait::{self, WAIT_MAX};
 
 use crate::tools::comparison::compare_with_last_release;
@@ -413,7 +412,7 @@ fn a_long_outage_of_the_bus_is_a_warning() {
     let unit = format!("printf '%s' '{IDLE_UNIT}' >/etc/systemd/system/sleeps.service");
     let host = SystemdHost::with_service(&unit, "resources: {svc: [{name: sleeps, state: running}]}");
     let wait_for_check = |text| host.wait_for("mgmt status --check || true", text);
-    wait_for_check("MGMT OK");
+    wait_for_check("MGMT OK: 1 of 1");
     host.sh("systemctl stop dbus.socket dbus.service 2>/dev/null; systemctl stop sleeps");
     wait_for_check("MGMT WARNING");
     assert!(host.sh("mgmt status || true").contains("waits for systemd to reconnect to D-Bus"));

@@ -22,7 +22,7 @@ pub struct HostBefore {
 }
 
 impl HostBefore {
-    /// `services` are those that the running graph follows, if there is one. May block.
+    /// `services` are those that the running graph follows: none over SSH, where no graph runs yet. May block.
     pub(crate) fn read(services: &[JudgedService]) -> Self {
         let crashing = services.iter().filter(|it| it.was_failing).map(|it| it.service.unit.clone());
         Self { crashing: crashing.collect() }
@@ -38,6 +38,7 @@ pub struct RuleInput<'a> {
     pub before: &'a HostBefore,
     pub health: &'a ResourceHealth,
     /// The services that the change touched or that are not up, each with the name of its resource. None is excused.
+    /// After a restart of the agent, all count as touched.
     pub services: &'a [(String, JudgedService)],
 }
 

@@ -1,6 +1,7 @@
 //! The TCP ports on which this host listens, according to the kernel.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::{fs, io};
 
@@ -12,9 +13,9 @@ const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// The state of a listening socket in those tables.
 const LISTENING: &str = "0A";
 
-/// The port and the inode of each listening socket.
+/// The address and the inode of each listening socket.
 #[derive(Debug)]
-pub struct TcpListeners(Vec<(u16, String)>);
+pub struct TcpListeners(Vec<(SocketAddr, String)>);
 
 impl TcpListeners {
     /// Blocks: a busy server has long tables.
@@ -34,8 +35,14 @@ impl TcpListeners {
         Ok(Self(listeners))
     }
 
+    #[must_use]
+    pub fn without_loopback(mut self) -> Self {
+        self.0.retain(|(address, _)| !address.ip().to_canonical().is_loopback());
+        self
+    }
+
     pub fn ports(&self) -> BTreeSet<u16> {
-        self.0.iter().map(|(port, _)| *port).collect()
+        self.0.iter().map(|(address, _)| address.port()).collect()
     }
 
     /// The ports of one process. `None` if it has ended, or mgmt may not inspect it.
@@ -44,16 +51,21 @@ impl TcpListeners {
         let targets: BTreeSet<_> = descriptors.iter().filter_map(|path| path.read_link().ok()).collect();
         let is_held = |inode: &String| targets.contains(Path::new(&format!("socket:[{inode}]")));
         let held = self.0.iter().filter(|(_, inode)| is_held(inode));
-        (!targets.is_empty()).then(|| held.map(|(port, _)| *port).collect())
+        (!targets.is_empty()).then(|| held.map(|(address, _)| address.port()).collect())
     }
 }
 
-/// The port and the inode in a line of a table, if its socket listens. Public for fuzzing.
-pub fn parse_listener(line: &str) -> Option<(u16, String)> {
+/// The address and the inode in a line of a table, if its socket listens. Public for fuzzing.
+pub fn parse_listener(line: &str) -> Option<(SocketAddr, String)> {
     let [_, local, _, LISTENING, _, _, _, _, _, inode, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
         return None;
     };
-    Some((u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?, inode.to_owned()))
+    let (address, port) = local.split_once(':')?;
+    let word = |digits: &[u8]| u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().map(u32::to_ne_bytes);
+    let bytes = address.as_bytes().chunks(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+    let address = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
+    let address = address.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
+    Some((SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?), inode.to_owned()))
 }
 
 #[cfg(test)]
@@ -66,5 +78,6 @@ mod tests {
         let (port, listeners) = (listener.local_addr().unwrap().port(), TcpListeners::read().unwrap());
         assert!(listeners.ports().contains(&port) && listeners.ports_of(std::process::id()).unwrap().contains(&port));
         assert!(!listeners.ports_of(std::os::unix::process::parent_id()).unwrap_or_default().contains(&port));
+        assert!(!listeners.without_loopback().ports_of(std::process::id()).unwrap().contains(&port));
     }
 }

@@ -14,6 +14,7 @@ use mgmt_base::plural::some_of;
 use mgmt_consensus::PeerId;
 use mgmt_host::Machine;
 use mgmt_host::system::files::paths_in;
+use mgmt_host::system::listeners::TcpListeners;
 use mgmt_host::system::tools::Tool;
 use mgmt_mesh::admin::doctor::{ProbeResult, probe_network};
 use mgmt_mesh::node::Node;
@@ -46,39 +47,24 @@ const WITNESS_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// In a mesh with more hosts, attached hosts do not ask the leader which ones are silent.
 const LISTED_HOSTS_MAX: usize = 12;
 
-/// The ports of the listening sockets in a table of `/proc/net`, by the names of their descriptors. Those on loopback
-/// are useless to other hosts.
-fn listeners(table: &str) -> impl Iterator<Item = (String, u16)> {
-    const LISTENS: &str = "0A";
-    table.lines().filter_map(|line| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let ((address, port), inode) = (fields.get(1)?.split_once(':')?, fields.get(9)?);
-        let word = |digits: &[u8]| u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().map(u32::to_ne_bytes);
-        let bytes = address.as_bytes().chunks(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-        let address = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-        let address = address.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
-        let port = u16::from_str_radix(port, 16).ok()?;
-        (fields[3] == LISTENS && !address.to_canonical().is_loopback()).then(|| (format!("socket:[{inode}]"), port))
-    })
-}
-
 /// The ports on which the processes of an SSH server listen. Those of sessions are forwarded ones, and do not count.
 fn server_ports() -> BTreeSet<u16> {
     // A process may end at any time, and those of other users cannot be read.
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     let proc = Machine::of_process().path("/proc");
-    let tables = ["tcp", "tcp6"].map(|name| read(&proc.join("net").join(name)));
-    let sockets: BTreeMap<_, _> = tables.iter().flat_map(|table| listeners(table)).collect();
     let is_server = |process: &Path| SSH_SERVERS.contains(&read(&process.join("comm")).trim());
     let is_session = |process: &Path| {
         let status = read(&process.join("status"));
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
         parent.is_some_and(|parent| is_server(&proc.join(parent.trim())))
     };
-    let mut servers = if sockets.is_empty() { Vec::new() } else { paths_in(&proc).unwrap_or_default() };
+    let mut servers = paths_in(&proc).unwrap_or_default();
     servers.retain(|process| is_server(process) && !is_session(process));
-    let descriptors = servers.iter().flat_map(|process| paths_in(&process.join("fd")).unwrap_or_default());
-    descriptors.filter_map(|descriptor| sockets.get(descriptor.read_link().ok()?.to_str()?).copied()).collect()
+    let listeners =
+        TcpListeners::read().inspect_err(|fault| tracing::warn!("deploy: cannot find the SSH ports: {fault}"));
+    let Ok(listeners) = listeners.map(TcpListeners::without_loopback) else { return BTreeSet::new() };
+    let pids = servers.iter().filter_map(|process| process.file_name()?.to_str()?.parse().ok());
+    pids.filter_map(|pid| listeners.ports_of(pid)).flatten().collect()
 }
 
 /// The ports on which the SSH server of this host listens, or systemd for it.

@@ -140,6 +140,7 @@ impl ChangeSampler {
                     it.verdict = RunVerdict::Failed(crash);
                 }
             }
+            it.is_touched |= self.start == ChangeStart::Restart;
             if it.is_touched || it.was_failing || it.verdict != RunVerdict::Up {
                 notable.extend(index.owner_of(&object).map(|id| (id.to_string(), it)));
             }

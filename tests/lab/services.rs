@@ -422,6 +422,17 @@ fn a_long_outage_of_the_bus_is_a_warning() {
 }
 
 #[test]
+fn a_service_that_has_just_been_started_is_no_warning() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let unit = format!("printf '%s' '{IDLE_UNIT}' >/etc/systemd/system/sleeps.service");
+    let host = SystemdHost::with_service(&unit, "resources: {svc: [{name: sleeps, state: running}]}");
+    host.wait_for("mgmt status --check || true", "MGMT OK: 1 of 1");
+    let checks =
+        host.sh("systemctl stop sleeps; for round in $(seq 20); do mgmt status --check; sleep 0.1; done; true");
+    assert_eq!(checks.matches("MGMT OK").count(), 20, "{checks}");
+}
+
+#[test]
 fn a_contested_service_is_reported_once() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();

@@ -181,6 +181,7 @@ impl Schedule {
             _ if vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested()) => {
                 VertexState::Contested
             }
+            _ if vertex.is_confirming() => VertexState::Busy,
             (Phase::Delayed(_), _) if vertex.is_paced() && vertex.fault.is_none() => VertexState::Busy,
             (Phase::Delayed(_), _) => VertexState::Retrying,
             (Phase::AwaitingWatch | Phase::AwaitingProgram | Phase::AwaitingRetry(_), _) => {
@@ -212,7 +213,7 @@ impl Schedule {
             Phase::AwaitingLocalSemaphores => Some(Reason::Semaphore),
             _ => None,
         };
-        let deferred = vertex.deferral_reason().or(waits);
+        let deferred = vertex.deferral_reason().filter(|_| !vertex.is_confirming()).or(waits);
         let is_contested = vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested());
         let is_noop = vertex.standstill(self.options.noop) == Some(Reason::Noop);
         match deferred {

@@ -669,6 +669,12 @@ impl ScheduledVertex {
         FollowUp::Idle
     }
 
+    /// Whether the check of its own change waits for a known time. That is part of the repair, and no problem.
+    pub(crate) fn is_confirming(&self) -> bool {
+        let is_timed = |deferral: &Deferral| deferral.reason == Reason::NotReady && deferral.ask_again.is_some();
+        self.unconfirmed.is_some() && self.deferral.as_deref().is_some_and(is_timed)
+    }
+
     /// Handles a failed check. Returns whether it had to confirm a change, whose refresh is then pending again.
     pub(crate) fn reject_change(&mut self) -> bool {
         self.unconfirmed.take().inspect(|refreshed_before| self.refresh_done = *refreshed_before).is_some()

@@ -20,6 +20,7 @@
 //! - `pause a b`: exactly these are paused. A vertex called `last` runs last
 //! - `applied a !untouched TEXT`, also with `!futile` and `!outdated`; `reopened a`; `recheck`; `accept a`; `restart`
 //! - `status`: shows the states and reasons. The check of `file…` is proof, and that of `script…` starts processes
+//! - the next check of `daemon…` has to confirm each of its changes
 //! - `hold`: no action is pulled until `pull`; `put-back a`: puts back the last action that was pulled for `a`
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +70,7 @@ impl Resource for Version {
             id_allocation: [("user", IdAllocation::NextFree), ("uid", IdAllocation::Declared)]
                 .into_iter()
                 .find_map(|(prefix, allocation)| self.1.starts_with(prefix).then_some(allocation)),
+            confirms_changes: self.1.starts_with("daemon"),
             check_is_proof: self.1.starts_with("file"),
             check_starts_processes: self.1.starts_with("script"),
             ..ResourceTraits::DEFAULT

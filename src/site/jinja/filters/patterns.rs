@@ -4,7 +4,7 @@ use minijinja::{Error, State, Value};
 
 use super::arguments::{Argument, Filter, bind, charge_bytes, text};
 use crate::jinja::data::invalid;
-use crate::jinja::regex::{Anchoring, Captures, Regex, RegexError, RegexFlags};
+use crate::jinja::regex::{self, Anchoring, Captures, Program, RegexError, RegexFlags};
 
 /// How many steps of a search count as one step of a template.
 const SEARCH_STEPS_PER_STEP: u64 = 32;
@@ -46,26 +46,26 @@ fn compile(
     pattern: &str,
     ignores_case: &Argument,
     is_multiline: &Argument,
-) -> Result<Regex, Error> {
+) -> Result<Program, Error> {
     let flags = RegexFlags {
         ignores_case: ignores_case.flag_or(false),
         is_multiline: is_multiline.flag_or(false),
         ..RegexFlags::default()
     };
     // In Ansible's value files, a backslash in an expression needs no second one. Here `\b` has become a backspace.
-    counted(state, |steps| Regex::new(&pattern.replace('\x08', r"\b"), flags, steps))
+    counted(state, |steps| regex::compile(&pattern.replace('\x08', r"\b"), flags, steps))
 }
 
 /// Calls `found` for each match, until it returns false.
 fn each_match(
     state: &State<'_, '_>,
-    regex: &Regex,
+    regex: &Program,
     text: &str,
     mut found: impl FnMut(Captures) -> Result<bool, Error>,
 ) -> Result<(), Error> {
     let (mut start, mut may_be_empty) = (0, true);
     while let Some(captures) =
-        counted(state, |steps| regex.find(text, start, Anchoring::Search { may_be_empty }, steps))?
+        counted(state, |steps| regex::find(regex, text, start, Anchoring::Search { may_be_empty }, steps))?
     {
         let range = captures.range(0).unwrap_or_default();
         (start, may_be_empty) = (range.end, !range.is_empty());
@@ -86,7 +86,7 @@ fn test(state: &State<'_, '_>, value: &Value, args: &[Value], usual_type: &str) 
         _ => return Err(invalid("match_type is search, match or fullmatch")),
     };
     let (regex, text) = (compile(state, &pattern.text()?, &ignores_case, &is_multiline)?, text(value)?);
-    Ok(counted(state, |steps| regex.find(&text, 0, anchoring, steps))?.is_some().into())
+    Ok(counted(state, |steps| regex::find(&regex, &text, 0, anchoring, steps))?.is_some().into())
 }
 
 /// A part of a replacement.
@@ -96,7 +96,7 @@ enum Piece {
 }
 
 /// Reads a replacement as Python does.
-fn pieces(replacement: &str, regex: &Regex) -> Result<Vec<Piece>, Error> {
+fn pieces(replacement: &str, regex: &Program) -> Result<Vec<Piece>, Error> {
     let group = |name: &str| {
         regex.group_number(name).map(Piece::Group).ok_or_else(|| invalid(format!("the pattern has no group {name}")))
     };
@@ -165,7 +165,7 @@ fn search(state: &mut State<'_, '_>, value: &Value, args: &[Value]) -> Result<Va
     let [ignores_case, is_multiline] = bind(options, ["ignorecase", "multiline"])?;
     let regex = compile(state, &Argument(positional.first().cloned()).text()?, &ignores_case, &is_multiline)?;
     let own = text(value)?;
-    let found = counted(state, |steps| regex.find(&own, 0, Anchoring::Search { may_be_empty: true }, steps))?;
+    let found = counted(state, |steps| regex::find(&regex, &own, 0, Anchoring::Search { may_be_empty: true }, steps))?;
     let Some(captures) = found else { return Ok(().into()) };
     let group = |number| {
         let range = captures.range(number);

@@ -44,7 +44,8 @@ struct Matcher<'a> {
     ends: std::ops::RangeInclusive<usize>,
 }
 
-pub(super) fn find(
+/// The first match at or after `start`.
+pub(in crate::jinja) fn find(
     program: &Program,
     text: &str,
     start: usize,

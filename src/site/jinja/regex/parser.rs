@@ -48,7 +48,8 @@ struct Parser<'a> {
     steps: &'a mut u64,
 }
 
-pub(super) fn compile(pattern: &str, flags: RegexFlags, steps: &mut u64) -> Result<Program, RegexError> {
+/// Compiles a pattern, and subtracts the work from `steps`.
+pub(in crate::jinja) fn compile(pattern: &str, flags: RegexFlags, steps: &mut u64) -> Result<Program, RegexError> {
     spend(steps, pattern.len().saturating_mul(32))?;
     let mut parser = Parser { pattern, rest: pattern, flags, program: Program::default(), steps };
     let mut instructions = parser.alternatives(0)?.code;

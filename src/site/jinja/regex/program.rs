@@ -111,8 +111,9 @@ pub(super) enum Instruction {
     Match,
 }
 
+/// A compiled pattern.
 #[derive(Default)]
-pub(super) struct Program {
+pub(in crate::jinja) struct Program {
     pub(super) instructions: Vec<Instruction>,
     pub(super) sets: Vec<CharacterSet>,
     /// For each group from the first on.
@@ -123,7 +124,13 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub(super) fn group_number(&self, name: &str) -> Option<usize> {
+    /// The number of its groups, without the whole match.
+    pub(in crate::jinja) fn groups(&self) -> usize {
+        self.group_names.len()
+    }
+
+    /// The group with this name or number.
+    pub(in crate::jinja) fn group_number(&self, name: &str) -> Option<usize> {
         let by_name = || Some(self.group_names.iter().position(|own| own.as_deref() == Some(name))? + 1);
         name.parse().ok().filter(|number| *number <= self.group_names.len()).or_else(by_name)
     }

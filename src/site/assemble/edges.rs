@@ -6,7 +6,7 @@ pub(super) mod ordered_lists;
 pub(super) mod translated;
 mod written_order;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, PROBLEMS_SHOWN_MAX, SourceLocation, closest_word};
 use mgmt_engine::graph::{Cycle, Edge, Graph};
@@ -66,7 +66,9 @@ pub(super) fn add_edges(
     let (mut locations, mut optional, mut order) = (HashMap::new(), Vec::new(), Vec::new());
     let (mut idle_notifications, mut leftover, mut modules) = (BTreeMap::new(), Vec::new(), ModuleEdges::default());
     let module_places = &vertices.gaps.module_order_places;
-    let list_edges = ordered_lists::ListEdges::of(&vertices.gaps);
+    // Recognizes the generated edges from the end of one module to the next module.
+    let list_ends: HashSet<_> =
+        vertices.gaps.ordered_lists.iter().flat_map(|list| list.ends.iter().map(|end| (list.place, end))).collect();
     for edge in &expand_groups(vertices.edges.iter().chain(&listed_edges), &vertices.groups) {
         let ends = [("from", &edge.from), ("to", &edge.to)]
             .map(|(side, id)| resolve_end(graph, (vertices, &vertices.items), edge, side, id, problems));
@@ -89,7 +91,7 @@ pub(super) fn add_edges(
             {
                 leftover.push(Edge::dependency(from_number, to_number, true));
             } else if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
-                let in_list = list_edges.contains(edge);
+                let in_list = list_ends.contains(&(edge.location, &edge.from));
                 graph.insert_edge(Edge { in_list, ..Edge::dependency(from_number, to_number, edge.notify) });
                 if !edge.notify && !module_places.is_empty() {
                     let is_generated = edge.key.is_none() && module_places.contains(&edge.location);

@@ -2,27 +2,12 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use mgmt_base::diagnostic::SourceLocation;
-use mgmt_engine::Id;
 use mgmt_engine::graph::{Edge, Graph, OrderedLists};
 use mgmt_resources::kind::DependencyKey;
 use mgmt_resources::traits::Subject;
 
 use super::modules::ModuleEdges;
-use crate::assemble::model::{ExpansionGaps, RequestedEdge, VertexTable};
-
-/// Recognizes the generated edges from the end of one module to the next module.
-pub(super) struct ListEdges<'g>(HashSet<(SourceLocation, &'g Id)>);
-
-impl<'g> ListEdges<'g> {
-    pub(super) fn of(gaps: &'g ExpansionGaps) -> Self {
-        Self(gaps.ordered_lists.iter().flat_map(|list| list.ends.iter().map(|end| (list.place, end))).collect())
-    }
-
-    pub(super) fn contains(&self, edge: &RequestedEdge) -> bool {
-        self.0.contains(&(edge.location, &edge.from))
-    }
-}
+use crate::assemble::model::VertexTable;
 
 /// Marks the checkpoints and handlers. The graph has to have all its edges.
 ///

@@ -18,12 +18,8 @@ use crate::assemble::kinds::{JUNCTION, KindTable};
 use crate::assemble::model::{EmptyModuleOrder, OrderedList, SkippedModuleOrder};
 use crate::jinja::{DataEntry, Datum};
 
-/// The kind and the name of a resource.
-type EdgeEnd = (String, String);
-
 struct ModuleOrder<'p> {
     pass: &'p ExpansionPass,
-    noop: ItemSection,
     /// The names that its edges use are those of the whole graph.
     root: Arc<ModuleUse>,
     /// The modules that have their `noop`.
@@ -37,7 +33,7 @@ struct ModuleOrder<'p> {
 
 struct ModuleWait<'p> {
     edge: &'p ModuleEdge,
-    awaited: EdgeEnd,
+    awaited: Id,
     /// The things that the awaited side declares too. Their resources do not wait.
     shared: HashSet<(&'static str, String)>,
 }
@@ -54,20 +50,12 @@ fn awaited_module(reference: &str) -> Option<&str> {
     module_name(reference).or(Some(reference).filter(|text| !text.is_empty() && !text.contains('[')))
 }
 
-fn end_of(prefix: &str) -> EdgeEnd {
-    (JUNCTION.name.to_owned(), end_name(prefix))
-}
-
-fn id_of((kind, name): &EdgeEnd) -> Id {
-    Id::new(kind, name)
+fn end_of(prefix: &str) -> Id {
+    Id::new(JUNCTION.name, &format!("module {}", prefix.trim_end_matches('/')))
 }
 
 fn module_name(reference: &str) -> Option<&str> {
     reference.strip_circumfix("module[", ']')
-}
-
-fn end_name(prefix: &str) -> String {
-    format!("module {}", prefix.trim_end_matches('/'))
 }
 
 /// Whether an item comes after a `module[NAME]`.
@@ -78,18 +66,9 @@ pub(super) fn has_reference(item: &ExpandedItem) -> bool {
 
 /// Adds the edges, and returns the references that are wrong.
 pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
-    let noop = ItemSection::Resources(JUNCTION);
-    let root = ModuleUse {
-        prefix: String::new(),
-        directory: "/".into(),
-        identity: String::new(),
-        meta: Vec::new(),
-        for_modules: Vec::new(),
-        ordered_at: None,
-    };
+    let root = ModuleUse { directory: "/".into(), ..ModuleUse::default() };
     let mut order = ModuleOrder {
         pass,
-        noop,
         root: Arc::new(root),
         finished: BTreeSet::new(),
         waits: Vec::new(),
@@ -103,8 +82,8 @@ pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
         let resolve = |reference: &Datum| match reference.text().as_deref().and_then(module_name) {
             Some(_) if item.note.is_elsewhere => None,
             Some(name) => order
-                .module_end(&item.module, name, reference, || ends(item).map(|(end, _)| id_of(&end)).collect())
-                .map(|prefix| reference.with_text(&format!("noop[{}]", end_name(&prefix)))),
+                .module_end(&item.module, name, reference, || ends(item).map(|(end, _)| end).collect())
+                .map(|prefix| reference.with_text(&end_of(&prefix).to_string())),
             None => Some(reference.clone()),
         };
         let after = item.get("after").map_or(&[][..], Datum::as_list);
@@ -134,11 +113,11 @@ impl<'p> ModuleOrder<'p> {
         self.pass.items.iter().map(|item| &**item).filter(|item| item.is_local_resource()).filter(is_member).collect()
     }
 
-    fn push_edge(&mut self, module: &Arc<ModuleUse>, ends: [&EdgeEnd; 2], notifies: bool, place: SourceLocation) {
+    fn push_edge(&mut self, module: &Arc<ModuleUse>, ends: [&Id; 2], notifies: bool, place: SourceLocation) {
         let mut edge = ExpandedItem::new(ItemSection::Edges, module, place);
-        for (key, (kind, name)) in ["from", "to"].into_iter().zip(ends) {
+        for (key, end) in ["from", "to"].into_iter().zip(ends) {
             let entry = |key, text: &str| DataEntry::new(key, Datum::new(text, place));
-            edge.set(key, Datum::map(vec![entry("kind", kind), entry("name", name)], place));
+            edge.set(key, Datum::map(vec![entry("kind", end.kind.as_str()), entry("name", &end.name)], place));
         }
         edge.set("notify", Datum::new(notifies, place));
         self.added.push(Arc::new(edge));
@@ -199,8 +178,8 @@ impl<'p> ModuleOrder<'p> {
         }
         let root = Arc::clone(&self.root);
         let end = end_of(prefix);
-        let mut noop = ExpandedItem::new(self.noop, &root, place);
-        noop.set("name", Datum::new(end.1.as_str(), place));
+        let mut noop = ExpandedItem::new(ItemSection::Resources(JUNCTION), &root, place);
+        noop.set("name", Datum::new(&*end.name, place));
         self.added.push(Arc::new(noop));
         for (member, _) in members(self).into_iter().flat_map(ends) {
             self.push_edge(&root, [&member, &end], false, place);
@@ -217,7 +196,7 @@ impl<'p> ModuleOrder<'p> {
                 let from = match awaited_module(&text).map(|name| self.find_module(user, name)) {
                     Some(NamedModule::Used(earlier)) => {
                         self.add_end(&earlier, reference.place, |this| this.members(&earlier));
-                        [id_of(&end_of(&earlier)), id_of(&end_of(&earlier))]
+                        [end_of(&earlier), end_of(&earlier)]
                     }
                     Some(NamedModule::Skipped(earlier)) => {
                         unvisited.extend(visited.insert(earlier.clone()).then_some(earlier));
@@ -250,7 +229,7 @@ impl<'p> ModuleOrder<'p> {
         let user = &steps.first()?.user;
         let place = user.ordered_at?;
         let root = Arc::clone(&self.root);
-        let mut list_ends: Vec<EdgeEnd> = Vec::new();
+        let mut list_ends: Vec<Id> = Vec::new();
         for step in steps {
             let items = self.pass.items[step.items.clone()].iter().map(|item| &**item);
             let members: Vec<_> = items.filter(|item| item.is_local_resource()).collect();
@@ -273,13 +252,13 @@ impl<'p> ModuleOrder<'p> {
         for end in outer {
             self.push_edge(&root, [last, &end], false, place);
         }
-        Some(OrderedList { place, ends: list_ends.iter().map(id_of).collect() })
+        Some(OrderedList { place, ends: list_ends })
     }
 
     /// The waits that reach the end of a module through none of its resources.
     fn empty_module_order(&self) -> Vec<EmptyModuleOrder> {
         let mut order = Vec::new();
-        for ModuleWait { edge, awaited: (kind, name), shared } in &self.waits {
+        for ModuleWait { edge, awaited, shared } in &self.waits {
             for finished in &self.finished {
                 // One of the two modules may contain the other.
                 let (inner, outer) = match finished.len() > edge.prefix.len() {
@@ -288,8 +267,8 @@ impl<'p> ModuleOrder<'p> {
                 };
                 let is_shared = |(_, object)| shared.contains(&object);
                 if inner.starts_with(outer) && self.members(inner).into_iter().flat_map(ends).all(is_shared) {
-                    let from = [&format!("{}{name}", edge.user.prefix), name].map(|name| Id::new(kind, name));
-                    order.push(EmptyModuleOrder { from, end: Id::new(JUNCTION.name, &end_name(finished)) });
+                    let own = Id::new(awaited.kind.as_str(), &format!("{}{}", edge.user.prefix, awaited.name));
+                    order.push(EmptyModuleOrder { from: [own, awaited.clone()], end: end_of(finished) });
                 }
             }
         }
@@ -302,22 +281,22 @@ impl<'p> ModuleOrder<'p> {
         let name = awaited_module(&text);
         let members = self.members(prefix);
         // What the other end has too cannot come after itself.
-        let (other, shared): (EdgeEnd, HashSet<_>) = match (name, Id::parse(&text)) {
+        let (other, shared): (Id, HashSet<_>) = match (name, Id::parse(&text)) {
             (Some(name), _) if !notifies => {
                 let own_ends = members.iter().flat_map(|member| ends(member)).map(|(end, _)| end);
-                let waiters = || own_ends.chain([end_of(prefix)]).map(|end| id_of(&end)).collect();
+                let waiters = || own_ends.chain([end_of(prefix)]).collect();
                 let Some(other) = self.module_end(user, name, reference, waiters) else { return };
                 (end_of(&other), self.members(&other).into_iter().flat_map(objects).collect())
             }
             (None, Some(id)) => {
                 let kind = KindTable::canonical(id.kind.as_str()).into_owned();
                 let names = [id.name.to_string(), format!("{}{}", user.prefix, id.name)];
-                let is_meant = |((own_kind, name), object): &(EdgeEnd, (&str, String))| {
-                    *own_kind == kind && (names.contains(name) || names.contains(&object.1))
+                let is_meant = |(end, object): &(Id, (&str, String))| {
+                    end.kind.as_str() == kind && names.iter().any(|name| *name == *end.name || *name == object.1)
                 };
                 let shared =
                     self.members("").into_iter().flat_map(ends).filter(is_meant).map(|(_, object)| object).collect();
-                ((kind, id.name.to_string()), shared)
+                (Id::new(&kind, &id.name), shared)
             }
             _ => {
                 let wanted =
@@ -335,13 +314,13 @@ impl<'p> ModuleOrder<'p> {
 }
 
 pub(super) fn item_origin(item: &ExpandedItem) -> ItemOrigin {
-    let resources = ends(item).filter(|_| item.is_local_resource()).map(|((kind, name), _)| Id::new(&kind, &name));
+    let resources = ends(item).filter(|_| item.is_local_resource()).map(|(end, _)| end);
     ItemOrigin { module: item.module.prefix.clone(), place: item.place, resources: resources.collect() }
 }
 
 /// The resources of an item, each with the thing that it is about.
-fn ends(item: &ExpandedItem) -> impl Iterator<Item = (EdgeEnd, (&'static str, String))> {
+fn ends(item: &ExpandedItem) -> impl Iterator<Item = (Id, (&'static str, String))> {
     let names = item.get("names").or(item.get("name")).map_or(&[][..], Datum::as_list);
-    let end = |name: &Datum| Some((item.section.name().to_owned(), name.text()?.into_owned()));
+    let end = |name: &Datum| Some(Id::new(item.section.name(), &name.text()?));
     names.iter().filter_map(end).zip(objects(item))
 }

@@ -46,9 +46,7 @@ impl Expander<'_> {
             identity: format!("{prefix} {}", path.display()),
             prefix,
             directory: path.parent().unwrap_or(path).to_owned(),
-            meta: Vec::new(),
-            for_modules: Vec::new(),
-            ordered_at: None,
+            ..ModuleUse::default()
         };
         self.visit_file(module, |this, module| this.expand_use(path, document, module, given, marks, inherited_meta));
     }

@@ -32,7 +32,7 @@ use crate::jinja::{
 pub(super) const HIDDEN_TEXT: &str = "(sensitive)";
 
 /// One use of a graph file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ModuleUse {
     /// What its own names begin with, such as `app/`. Empty for the files of the site itself.
     pub(super) prefix: String,

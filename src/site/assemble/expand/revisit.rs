@@ -92,7 +92,7 @@ impl Expander<'_> {
             return self.compute_value(table, number);
         }
         let (name, scope): (Box<str>, _) = (table.declared[number].name.as_str().into(), Arc::clone(&table.scope));
-        let assignments = self.assignments_fingerprint(&table.declared[number].effective_assignments().assignments);
+        let assignments = self.assignments_fingerprint(&table.declared[number].effective_assignments());
         let kept = self.walk.file.values.get(&name).cloned();
         if let Some(kept) = kept.as_ref().filter(|kept| self.walk.kind == PassKind::Mesh && !kept.step.reads_mesh)
             && kept.assignments == assignments

@@ -32,14 +32,6 @@ pub(super) struct DeclaredValue<'d> {
     pub(super) selected_layer: Option<SourceLocation>,
 }
 
-/// The assignments that determine a value.
-pub(super) struct EffectiveAssignments {
-    /// In the order in which they apply.
-    pub(super) assignments: Vec<Assignment>,
-    /// Whether they start from the default, because none of them replaces it.
-    uses_default: bool,
-}
-
 /// Where an assignment comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AssignmentSource {
@@ -62,13 +54,11 @@ impl<'d> DeclaredValue<'d> {
         }
     }
 
-    /// The last assignment that replaces the value, and all later ones.
-    pub(super) fn effective_assignments(&self) -> EffectiveAssignments {
+    /// The last assignment that replaces the value, and all later ones. If none replaces it, they start from the default.
+    pub(super) fn effective_assignments(&self) -> Vec<Assignment> {
         let mut all = [&self.layers[..], &self.given].concat();
-        match all.iter().rposition(Assignment::replaces) {
-            Some(start) => EffectiveAssignments { assignments: all.split_off(start), uses_default: false },
-            None => EffectiveAssignments { assignments: all, uses_default: true },
-        }
+        let start = all.iter().rposition(Assignment::replaces).unwrap_or(0);
+        all.split_off(start)
     }
 }
 
@@ -203,10 +193,10 @@ impl Expander<'_> {
             let value = &table.declared[number];
             let effective = value.effective_assignments();
             let mut places = Vec::new();
-            if effective.uses_default {
+            if !effective.iter().any(Assignment::replaces) {
                 places.push(value.place);
             }
-            places.extend(effective.assignments.iter().map(|assignment| assignment.place));
+            places.extend(effective.iter().map(|assignment| assignment.place));
             self.pass.result.values.push(ResolvedValue { name: format!("{prefix}{}", value.name), binding, places });
         }
     }
@@ -292,7 +282,8 @@ impl Expander<'_> {
     pub(super) fn compute_value(&mut self, table: &mut ValueTable<'_>, number: usize) -> Binding {
         let DeclaredValue { place, node, is_collected, shape, .. } = table.declared[number];
         let name = table.declared[number].name.clone();
-        let EffectiveAssignments { assignments, uses_default } = table.declared[number].effective_assignments();
+        let assignments = table.declared[number].effective_assignments();
+        let uses_default = !assignments.iter().any(Assignment::replaces);
         let shape = match shape {
             Some(shape) => Some(self.evaluate_in(table, shape)?),
             None => None,

@@ -142,7 +142,9 @@ impl Reader {
             self.unsupported(pair.location, "session: timers of users are not supported", REMEDY);
         }
         // The schedule is required even if another trigger was refused.
-        let schedule = self.result.schedule_or_default(find("time"));
+        // A resource that is refused for another reason needs a calendar event as well.
+        let time = find("time").and_then(|pair| convert::text(pair.value).ok());
+        let schedule = time.filter(|_| self.result.unsupported.is_empty()).unwrap_or("daily");
         self.set_text("schedule", schedule);
         let unit = self.text(find("unit")).map_or_else(|| Cow::Owned(format!("{name}.service")), Cow::Borrowed);
         self.set_text("cmd", format!("systemctl start -- {}", quoted(&unit)));
@@ -173,16 +175,6 @@ impl Reader {
             (_, Some(pair)) => {
                 self.error(ValueError::new(pair.value.place(), "expected one of exists, absent"), pair.key);
             }
-        }
-    }
-}
-
-impl Translation {
-    /// The calendar event of a timer. A resource that is refused for another reason needs one as well.
-    fn schedule_or_default(&self, time: Option<YamlPair<'_>>) -> String {
-        match time.and_then(|pair| convert::text(pair.value).ok()) {
-            Some(time) if self.unsupported.is_empty() => time.to_owned(),
-            _ => "daily".to_owned(),
         }
     }
 }

@@ -22,6 +22,7 @@ use mgmt_store::ValueBytes;
 use crate::assemble::builder::VertexBuilder;
 use crate::assemble::claims::{Claimant, Claims};
 use crate::assemble::collect::CollectItem;
+use crate::assemble::convert::text_parameter;
 use crate::assemble::meta;
 use crate::assemble::model::{BuiltDeclarations, DeclaredResource, ParameterOrigin};
 use crate::export_record;
@@ -286,10 +287,7 @@ fn shorten(mut why: String) -> String {
 
 /// The path parameter, normalised.
 fn path_parameter(params: &Params) -> Option<PathBuf> {
-    params.iter().find_map(|(field, value)| match value {
-        ParamValue::Text(path) if field == "path" => Some(normalize_path(Path::new(path))),
-        _ => None,
-    })
+    text_parameter(params, "path").map(|path| normalize_path(Path::new(path)))
 }
 
 /// The parameters, with the path that the file has on this host.
@@ -297,12 +295,7 @@ fn with_local_path(info: &KindInfo, params: Params, name: &str, directory: Optio
     if info.traits.subject != Subject::File {
         return Ok(params);
     }
-    let text = |field: &str| {
-        params.iter().find_map(|(field_name, value)| match value {
-            ParamValue::Text(text) if field_name == field && !text.is_empty() => Some(text.as_str()),
-            _ => None,
-        })
-    };
+    let text = |field: &str| text_parameter(&params, field).filter(|text| !text.is_empty());
     let path = match (text("path"), text("dirname"), text("basename")) {
         (Some(path), ..) => path.to_owned(),
         (None, Some(dirname), Some(basename)) => format!("{dirname}/{basename}"),

@@ -10,12 +10,12 @@ use std::time::Duration;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
 use mgmt_base::time::parse_time_span;
 use mgmt_engine::id::Id;
-use mgmt_resources::kind::{ParamType, ParamValue};
+use mgmt_resources::kind::{ParamType, ParamValue, Params};
 use mgmt_resources::vocabulary::{TimeUnit, own_word};
 
 use crate::assemble::foreign_words;
 use crate::assemble::kinds::KindTable;
-use crate::document::{YamlNode, YamlScalar, YamlValue};
+use crate::document::{YamlNode, YamlPair, YamlScalar, YamlValue};
 use crate::host_choice::name_matches;
 
 /// Why a value does not fit: its position, a message and a hint.
@@ -95,6 +95,20 @@ pub(super) fn convert(
         ParamType::Nested => ParamValue::Text(nested_map(node)?),
         ParamType::Ignored => return Ok(None),
     }))
+}
+
+/// The pairs of a map. Any other node has no pairs.
+pub(super) fn pairs(node: YamlNode<'_>) -> impl Iterator<Item = YamlPair<'_>> {
+    let pairs = if let YamlValue::Map(pairs) = node.value() { Some(pairs) } else { None };
+    pairs.into_iter().flatten()
+}
+
+/// Reads a string parameter without removing it.
+pub(super) fn text_parameter<'p>(params: &'p Params, field: &str) -> Option<&'p str> {
+    params.iter().find_map(|(name, value)| match value {
+        ParamValue::Text(text) if name == field => Some(text.as_str()),
+        _ => None,
+    })
 }
 
 fn scalar<'d>(node: YamlNode<'d>, wanted: &str) -> Result<YamlScalar<'d>, ValueError> {

@@ -130,8 +130,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
 
     /// Registers the name of a resource of an unknown kind, so that edges to it cause no further errors.
     fn register_invalid(&mut self, item: YamlNode<'d>, kind: &Kind) {
-        if let YamlValue::Map(mut pairs) = item.value()
-            && let Some(pair) = pairs.find(|pair| pair.key == "name")
+        if let Some(pair) = convert::pairs(item).find(|pair| pair.key == "name")
             && let Ok(name) = convert::text(pair.value)
         {
             self.invalid.push((Id { kind: kind.clone(), name: name.into() }, MissingVertex::Invalid));

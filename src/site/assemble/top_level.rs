@@ -199,10 +199,7 @@ impl<'d> TopLevelKeys<'d> {
 
 /// Whether a file has the key `graph`, which marks the first format.
 pub fn declares_name(document: &Document) -> bool {
-    match document.root().value() {
-        YamlValue::Map(mut pairs) => pairs.any(|pair| pair.key == "graph"),
-        _ => false,
-    }
+    convert::pairs(document.root()).any(|pair| pair.key == "graph")
 }
 
 fn read_graph_name<'d>(value: YamlNode<'d>, problems: &mut GraphProblems) -> &'d str {

@@ -41,7 +41,6 @@ use crate::assemble::model::{
     BuiltDeclaration, BuiltDeclarations, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,
 };
 use crate::assemble::resources::{ResourceReader, defaults};
-use crate::document::{YamlNode, YamlValue};
 use crate::exports::ExportedResource;
 use crate::front_end::{self, FOREIGN_KIND};
 
@@ -348,14 +347,12 @@ impl VertexBuilder<'_> {
             ParameterOrigin::File(node) => node,
         };
         let mut params = Params::default();
-        if let YamlValue::Map(pairs) = node.value() {
-            for pair in pairs {
-                let field = declared.info.fields.iter().find(|field| field.name == pair.key);
-                if let Some(field) = field.filter(|field| field.param_type != ParamType::Ignored)
-                    && let Ok(Some(value)) = convert::convert(pair.value, field.param_type, &self.options.directory)
-                {
-                    params.set(field.name, value);
-                }
+        for pair in convert::pairs(*node) {
+            let field = declared.info.fields.iter().find(|field| field.name == pair.key);
+            if let Some(field) = field.filter(|field| field.param_type != ParamType::Ignored)
+                && let Ok(Some(value)) = convert::convert(pair.value, field.param_type, &self.options.directory)
+            {
+                params.set(field.name, value);
             }
         }
         params
@@ -559,10 +556,8 @@ fn export_error(declared: &DeclaredResource<'_>) -> Option<String> {
     }
     let unsupported =
         |field: &str| declared.params.has(field).then(|| format!("a file with {field} cannot be exported"));
-    let ends_with_slash = |field: &str| {
-        let mut values = declared.params.iter();
-        values.any(|(name, value)| name == field && matches!(value, ParamValue::Text(text) if text.ends_with('/')))
-    };
+    let ends_with_slash =
+        |field: &str| convert::text_parameter(&declared.params, field).is_some_and(|text| text.ends_with('/'));
     let is_directory = ends_with_slash("path") || ends_with_slash("basename") || ends_with_slash("source");
     unsupported("fragments")
         .or_else(|| unsupported("recurse"))
@@ -572,10 +567,5 @@ fn export_error(declared: &DeclaredResource<'_>) -> Option<String> {
 /// The position of a parameter's value, or of the resource if the parameter is missing.
 fn value_location(declared: &DeclaredResource<'_>, field: &str) -> SourceLocation {
     let ParameterOrigin::File(node) = &declared.origin else { return declared.location };
-    match YamlNode::value(*node) {
-        YamlValue::Map(mut pairs) => {
-            pairs.find(|pair| pair.key == field).map_or(node.place(), |pair| pair.value.place())
-        }
-        _ => node.place(),
-    }
+    convert::pairs(*node).find(|pair| pair.key == field).map_or(node.place(), |pair| pair.value.place())
 }

@@ -12,7 +12,9 @@ use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::files::privacy::SiteAccess;
 use mgmt_host::system::paths::normalize_path;
 
-use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ListStep, ModuleCaller, ModuleEdge};
+use super::output::{
+    ExpandedItem, Expansion, ExpansionMemory, HostInputs, ListStep, ModuleCaller, ModuleEdge, children,
+};
 use super::trail::TrailWalk;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
@@ -181,11 +183,7 @@ impl<'a> Expander<'a> {
     /// Treats a value in a secret file, with all its members, like one in a plain file.
     pub(super) fn make_public(&mut self, node: YamlNode<'_>) {
         self.public_places.insert(node.place());
-        match node.value() {
-            YamlValue::Scalar(_) => {}
-            YamlValue::List(items) => items.for_each(|item| self.make_public(item)),
-            YamlValue::Map(pairs) => pairs.for_each(|pair| self.make_public(pair.value)),
-        }
+        children(node).into_iter().for_each(|child| self.make_public(child));
     }
 
     /// Parses a YAML file, and reports why that fails.

@@ -16,7 +16,7 @@ use super::expander::{ErrorHandling, Expander};
 use super::output::used_values::ValueSources;
 use super::output::{ExpandedItem, ItemSection};
 use crate::assemble::convert;
-use crate::document::{YamlNode, YamlPair, YamlValue};
+use crate::document::{YamlNode, YamlPair};
 use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, RenderedTemplate, Unavailable, ValueScope};
 use crate::site_files::list_directory;
 
@@ -34,8 +34,7 @@ fn content_keys(template_field: &str) -> [&'static str; 3] {
 
 /// The pairs of an item that stay in the plain graph.
 fn plain_pairs(node: YamlNode<'_>, section: ItemSection) -> impl Iterator<Item = YamlPair<'_>> {
-    let pairs = if let YamlValue::Map(pairs) = node.value() { Some(pairs) } else { None };
-    pairs.into_iter().flatten().filter(move |pair| match pair.key {
+    convert::pairs(node).filter(move |pair| match pair.key {
         "when" => false,
         "for" | "hosts" => matches!(section, ItemSection::Collect),
         "template" => section.traits().template_field.is_none(),

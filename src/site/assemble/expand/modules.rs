@@ -137,9 +137,8 @@ impl Expander<'_> {
     }
 
     fn read_prune_switch(&mut self, root: YamlNode<'_>, prefix: &str) {
-        let crate::document::YamlValue::Map(mut pairs) = root.value() else { return };
         // An empty one must not pass for a missing one.
-        let Some(node) = pairs.find(|pair| pair.key == "prune").map(|pair| pair.value) else { return };
+        let Some(node) = convert::pairs(root).find(|pair| pair.key == "prune").map(|pair| pair.value) else { return };
         self.walk.note(node.as_text());
         let is_flag =
             |text: &str| ["true", "false", "yes", "no", "on", "off", "y", "n"].contains(&&*text.to_lowercase());

@@ -276,7 +276,7 @@ pub struct Expansion {
 }
 
 /// The items of a list, or the values of a map.
-fn children(node: YamlNode<'_>) -> Vec<YamlNode<'_>> {
+pub(super) fn children(node: YamlNode<'_>) -> Vec<YamlNode<'_>> {
     match node.value() {
         YamlValue::List(items) => items.collect(),
         YamlValue::Map(pairs) => pairs.map(|pair| pair.value).collect(),

@@ -76,8 +76,7 @@ fn with_kept_type(node: YamlNode<'_>, text: &str) -> Option<Value> {
 impl Expansion {
     pub(super) fn note_flags(&mut self, kinds: KindTable<'_>) {
         for map in self.documents.iter().filter_map(|document| document.root().get("resources")) {
-            let YamlValue::Map(lists) = map.value() else { continue };
-            for list in lists {
+            for list in convert::pairs(map) {
                 let fields = kinds.get(&KindTable::canonical(list.key)).into_iter().flat_map(|info| info.fields);
                 let flags = fields.filter(|field| field.param_type == ParamType::Bool).map(|field| field.name);
                 self.flags.insert(list.key.to_owned(), flags.collect());
@@ -178,8 +177,7 @@ impl PlainConverter<'_> {
     /// The resources that are shown, or those that are not.
     fn names(&self, root: YamlNode<'_>, are_shown: bool) -> HashSet<String> {
         let mut names = HashSet::new();
-        let Some(YamlValue::Map(kinds)) = root.get("resources").map(YamlNode::value) else { return names };
-        for kind in kinds {
+        for kind in root.get("resources").into_iter().flat_map(convert::pairs) {
             let YamlValue::List(items) = kind.value.value() else { continue };
             let named = items
                 .filter(|item| self.is_shown(*item) == are_shown)

@@ -136,8 +136,7 @@ impl Expander<'_> {
 
     /// The conditions of `when`: one, or a list of which all must hold.
     pub(super) fn conditions<'d>(&mut self, item: YamlNode<'d>) -> Result<Vec<PlacedExpression<'d>>, Unavailable> {
-        let YamlValue::Map(mut pairs) = item.value() else { return Ok(Vec::new()) };
-        let Some(when) = pairs.find(|pair| pair.key == "when") else { return Ok(Vec::new()) };
+        let Some(when) = convert::pairs(item).find(|pair| pair.key == "when") else { return Ok(Vec::new()) };
         let nodes = if let YamlValue::List(items) = when.value.value() { items.collect() } else { vec![when.value] };
         all_of(nodes.into_iter().map(|node| match node.as_text().filter(|_| !node.is_null()) {
             Some(_) => self.bare_expression(node, 0),
@@ -186,8 +185,7 @@ impl Expander<'_> {
         item: YamlNode<'_>,
         scope: &Arc<ValueScope>,
     ) -> Result<Option<HostSelector>, Unavailable> {
-        let YamlValue::Map(mut pairs) = item.value() else { return Ok(None) };
-        let Some(pair) = pairs.find(|pair| pair.key == "hosts") else { return Ok(None) };
+        let Some(pair) = convert::pairs(item).find(|pair| pair.key == "hosts") else { return Ok(None) };
         let hosts = self.setting(item, "hosts", scope)?.unwrap_or_else(|| Datum::new((), pair.location));
         if hosts.as_list().is_empty() && !has_expressions(pair.value) {
             let problem =

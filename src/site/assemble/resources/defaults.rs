@@ -8,7 +8,6 @@ use mgmt_resources::traits::Subject;
 
 use crate::assemble::convert;
 use crate::assemble::model::{DeclaredResource, GraphFormat, ParameterOrigin};
-use crate::document::{YamlNode, YamlValue};
 
 /// Sets the parameters that the author left out. Returns a problem if they are missing or contradict each other.
 pub(in crate::assemble) fn set_defaults(declared: &mut DeclaredResource<'_>) -> Option<GraphProblem> {
@@ -34,8 +33,7 @@ fn set_link_target(declared: &mut DeclaredResource<'_>) {
     let is_link = declared.params.iter().any(|param| param == ("symlink", &ParamValue::Bool(true)));
     if let ParameterOrigin::File(node) = &declared.origin
         && is_link
-        && let YamlValue::Map(mut pairs) = YamlNode::value(*node)
-        && let Some(source) = pairs.find(|pair| pair.key == "source" && !pair.value.is_null())
+        && let Some(source) = convert::pairs(*node).find(|pair| pair.key == "source" && !pair.value.is_null())
         && let Ok(target) = convert::text(source.value)
     {
         declared.params.set("source", ParamValue::Text(target.to_owned()));
@@ -47,12 +45,7 @@ pub(in crate::assemble) fn link_target_warning(
     declared: &DeclaredResource<'_>,
     directory: &Path,
 ) -> Option<GraphProblem> {
-    let text = |wanted: &str| {
-        declared.params.iter().find_map(|(field, value)| match value {
-            ParamValue::Text(text) if field == wanted => Some(Path::new(text)),
-            _ => None,
-        })
-    };
+    let text = |field: &str| convert::text_parameter(&declared.params, field).map(Path::new);
     if declared.info.traits.subject != Subject::File || !declared.params.has("symlink") {
         return None;
     }
@@ -75,7 +68,7 @@ fn set_default_state(declared: &mut DeclaredResource<'_>) -> Option<GraphProblem
     let DeclaredResource { params, format, first_dialect, .. } = declared;
     let create = params.bool("create");
     if params.has("state") {
-        let contradicts = create == Some(false) && is_text(params, "state", "exists");
+        let contradicts = create == Some(false) && params.is("state", "exists");
         return contradicts.then(|| GraphProblem::error(None, "", "`create: false` contradicts `state: exists`"));
     }
     let has_contents = ["content", "source", "fragments"].into_iter().any(|field| params.has(field));
@@ -91,10 +84,8 @@ fn set_default_state(declared: &mut DeclaredResource<'_>) -> Option<GraphProblem
 }
 
 fn is_directory(params: &Params) -> bool {
-    let ends_with_slash = |value: &ParamValue| matches!(value, ParamValue::Text(text) if text.ends_with('/'));
-    params.iter().any(|(name, value)| matches!(name, "path" | "basename") && ends_with_slash(value))
-}
-
-fn is_text(params: &Params, field: &str, text: &str) -> bool {
-    params.iter().any(|(name, value)| name == field && matches!(value, ParamValue::Text(value) if value == text))
+    ["path", "basename"]
+        .into_iter()
+        .filter_map(|field| convert::text_parameter(params, field))
+        .any(|text| text.ends_with('/'))
 }

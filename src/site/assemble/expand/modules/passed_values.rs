@@ -5,20 +5,20 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, suggest_word};
 use mgmt_host::system::paths::glob;
 
+use crate::assemble::convert;
 use crate::assemble::expand::expander::Expander;
 use crate::assemble::expand::output::ModuleCaller;
 use crate::assemble::expand::shapes::{AssignedValue, Assignment, split_operation};
 use crate::assemble::expand::trail::PassKind;
 use crate::assemble::expand::values::ValueTable;
-use crate::document::{Document, YamlNode, YamlValue};
+use crate::document::{Document, YamlNode};
 use crate::jinja::{Binding, Datum, Unavailable, ValueScope};
 
 const PASS_REMEDY: &str = "add it to `pass`, or set it in `with`";
 const DECLARE_REMEDY: &str = "declare it under the module's `values`, and add it to `pass`";
 
 fn keys_of<'d>(map: Option<YamlNode<'d>>) -> impl Iterator<Item = &'d str> {
-    let pairs = if let Some(YamlValue::Map(pairs)) = map.map(YamlNode::value) { Some(pairs) } else { None };
-    pairs.into_iter().flatten().map(|pair| pair.key)
+    map.into_iter().flat_map(convert::pairs).map(|pair| pair.key)
 }
 
 /// What follows from not passing a value, with the remedy. `own` is `None` if the module does not declare the value.

@@ -136,8 +136,7 @@ impl NamedFiles {
 
     fn add_resources(&mut self, graph: &Path, root: YamlNode<'_>) {
         for map in items(root.get("sections")).chain([root]).filter_map(|section| section.get("resources")) {
-            let YamlValue::Map(lists) = map.value() else { continue };
-            for list in lists {
+            for list in convert::pairs(map) {
                 let kind = mgmt_resources::KINDS.iter().find(|info| info.name == KindTable::canonical(list.key));
                 let folders = graph.ancestors().skip(1).map(|above| above.join(KINDS_FOLDER).join(list.key));
                 self.kinds.extend(folders.filter(|folder| folder.join(KIND_MANIFEST).is_file()).take(1));

@@ -9,6 +9,7 @@ use mgmt_host::system::paths::{glob, normalize_path};
 use mgmt_resources::kinds::script::manifest::ValueType;
 
 use super::named_files::{items, pattern_of};
+use crate::assemble::expand::output::children;
 use crate::assemble::expand::plain_yaml::{PASSWORD_KEY, is_shown_key};
 use crate::assemble::{convert, read_manifest};
 use crate::document::{self, Document, YamlNode, YamlValue};
@@ -127,11 +128,7 @@ impl FileSearch<'_> {
         if has_open_quote('"') || has_open_quote('\'') {
             self.lines.insert(last + 1);
         }
-        match value.value() {
-            YamlValue::Scalar(_) => {}
-            YamlValue::List(items) => items.for_each(|item| self.hide(item)),
-            YamlValue::Map(pairs) => pairs.for_each(|pair| self.hide(pair.value)),
-        }
+        children(value).into_iter().for_each(|child| self.hide(child));
     }
 }
 

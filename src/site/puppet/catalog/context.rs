@@ -10,16 +10,13 @@ use serde_json::{Map, Value, json};
 use super::format::CatalogResource;
 use super::index::{CatalogIndex, managed_path};
 use super::item::{CatalogItem, ResourceFate};
-use super::parameters::RELATIONS;
+use super::parameters::{METAPARAMETERS, RELATIONS};
 use super::sources::ModuleFiles;
 use super::types::FragmentTable;
 use crate::puppet::equivalence::{Difference, HostState};
 use crate::puppet::fallback::Fallback;
 use crate::puppet::known::{KnownResources, mention};
 use crate::puppet::values::{rich_type, sensitive};
-
-/// The parameters that mgmt carries out itself, besides relations.
-const OWN_PARAMETERS: [&str; 6] = ["alias", "audit", "loglevel", "noop", "schedule", "stage"];
 
 /// The parameters of a resource, with those that are secret marked in place.
 pub(super) fn marked_parameters(resource: &CatalogResource) -> Map<String, Value> {
@@ -33,8 +30,9 @@ pub(super) fn marked_parameters(resource: &CatalogResource) -> Map<String, Value
 pub(super) fn applied_parameters(resource: &CatalogResource) -> Map<String, Value> {
     let mut parameters = marked_parameters(resource);
     // Fragments are found by their tag.
-    let is_tag = |name: &str| name == "tag" && !resource.type_name.starts_with("Concat_");
-    parameters.retain(|name, _| !RELATIONS.contains(&&**name) && !OWN_PARAMETERS.contains(&&**name) && !is_tag(name));
+    let is_concat_tag = |name: &str| name == "tag" && resource.type_name.starts_with("Concat_");
+    parameters
+        .retain(|name, _| is_concat_tag(name) || !(RELATIONS.contains(&&**name) || METAPARAMETERS.contains(&&**name)));
     parameters
 }
 

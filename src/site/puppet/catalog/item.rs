@@ -109,9 +109,7 @@ pub(super) fn make_names_unique(items: &mut [CatalogItem]) {
 
 #[derive(Debug)]
 pub(super) enum ResourceFate {
-    /// A class, define, node or stage.
-    Container,
-    /// It changes nothing, and keeps what comes before it apart from what comes after it.
+    /// It changes nothing, and keeps what comes before it apart from what comes after it: a class, for example.
     Relay {
         passes_refresh: bool,
     },

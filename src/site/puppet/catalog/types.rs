@@ -47,7 +47,7 @@ pub(super) fn translate_all(
     let points = index.resources.iter().filter(is_only_listed).map(|mount| mount.text("name").unwrap_or(&mount.title));
     let points: Vec<_> = points.collect();
     let fate = |number: usize| match &*index.resources[number].type_name {
-        _ if index.is_container[number] => ResourceFate::Container,
+        _ if index.is_container[number] => ResourceFate::Relay { passes_refresh: true },
         "Anchor" | "Whit" => ResourceFate::Relay { passes_refresh: true },
         "Concat_fragment" | "Schedule" | "Filebucket" => ResourceFate::Relay { passes_refresh: false },
         _ if !chosen[number] => ResourceFate::NotChosen,

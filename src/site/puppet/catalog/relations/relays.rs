@@ -14,7 +14,6 @@ impl VertexRole {
     pub(super) fn of(fate: &ResourceFate) -> Self {
         match fate {
             ResourceFate::Item(item) => Self::Item { is_refreshable: item.is_refreshable },
-            ResourceFate::Container => Self::Relay { passes_refresh: true },
             ResourceFate::Relay { passes_refresh } => Self::Relay { passes_refresh: *passes_refresh },
             ResourceFate::NotChosen | ResourceFate::Foreign(_) => Self::Relay { passes_refresh: false },
         }

@@ -54,7 +54,7 @@ impl<'d> DeclaredValue<'d> {
         }
     }
 
-    /// The last assignment that replaces the value, and all later ones. If none replaces it, they start from the default.
+    /// The last assignment that replaces the value, and all later ones. Without one, all apply to the default.
     pub(super) fn effective_assignments(&self) -> Vec<Assignment> {
         let mut all = [&self.layers[..], &self.given].concat();
         let start = all.iter().rposition(Assignment::replaces).unwrap_or(0);

@@ -142,7 +142,6 @@ impl Reader {
             self.unsupported(pair.location, "session: timers of users are not supported", REMEDY);
         }
         // The schedule is required even if another trigger was refused.
-        // A resource that is refused for another reason needs a calendar event as well.
         let time = find("time").and_then(|pair| convert::text(pair.value).ok());
         let schedule = time.filter(|_| self.result.unsupported.is_empty()).unwrap_or("daily");
         self.set_text("schedule", schedule);

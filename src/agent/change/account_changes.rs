@@ -33,7 +33,7 @@ fn file(restore_point: &Path) -> StateFile<AccountChanges> {
     StateFile::new(restore_point.join("accounts"), 1, Damage::Refuse("Check the accounts by hand"))
 }
 
-fn usermod(options: &[&str], account: &str) -> AccountCommand {
+pub(super) fn usermod(options: &[&str], account: &str) -> AccountCommand {
     options.iter().fold(AccountCommand::new("usermod"), AccountCommand::arg).arg("--").arg(account)
 }
 

@@ -6,10 +6,13 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::accounts::editing::AccountCommand;
 use serde::{Deserialize, Serialize};
+
+use super::account_changes::usermod;
 
 /// The memberships of an account in `/etc/passwd` and `/etc/group`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,12 +41,18 @@ impl LoginGroups {
         }))
     }
 
+    /// The record for a change, if the operator's account is known.
+    pub(crate) fn of_operator(accounts: &Accounts, account: Option<&str>) -> Result<Option<Self>, Failure> {
+        let Some(account) = account else { return Ok(None) };
+        Self::read(accounts, account).map_err(|fault| Failure::new(Exit::Failed, fault))
+    }
+
     /// One command for each lost group, so that a deleted group does not keep the others from being restored.
     fn repairs(&self, now: &Self) -> Vec<(&String, AccountCommand)> {
         let lost = self.groups.iter().filter(|group| !now.groups.contains(*group));
         lost.map(|group| {
             let option = if self.primary.as_ref() == Some(group) { "-g" } else { "-aG" };
-            (group, AccountCommand::new("usermod").arg(option).arg(group).arg("--").arg(&self.account))
+            (group, usermod(&[option, group], &self.account))
         })
         .collect()
     }
@@ -67,8 +76,7 @@ impl LoginGroups {
         if let Some(shell) = &self.shell
             && self.shell != now.shell
         {
-            let command =
-                AccountCommand::new("usermod").arg("-s").arg(shell.to_string_lossy().as_ref()).arg("--").arg(account);
+            let command = usermod(&["-s", &shell.to_string_lossy()], account);
             if let Err(fault) = accounts.run_command(&command, &StopSignal::never(), Ok).await {
                 problems.push(format!("the shell of {account}: {fault}"));
             }

@@ -20,7 +20,6 @@ mod watch;
 use std::time::Duration;
 
 use mgmt_consensus::mutant::{self, Mutant};
-use serde::{Deserialize, Serialize};
 
 use actions::keep;
 pub use actions::{ChangeAction, ChangeEvent, FailureDecision, HostStep, Transition, VerificationSample};
@@ -31,8 +30,7 @@ use watch::VerificationWatch;
 const STARTS_MAX: u32 = 3;
 
 /// What a change needs so that it can be rolled back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protection {
     /// The change is never rolled back.
     None,

@@ -108,13 +108,9 @@ impl RescuedService {
         RescueTimer(format!("{}-rescue", self.unit.trim_end_matches(".service").replace('@', "-")))
     }
 
-    fn directory(&self) -> ChangeDirectory {
-        ChangeDirectory::new(&self.host_dir.path())
-    }
-
     /// The place of the copy of the program. One that exists counts, since a version may change the mount.
     fn copy(&self) -> PathBuf {
-        let usual = self.directory().path("rescue");
+        let usual = ChangeDirectory::new(&self.host_dir.path()).path("rescue");
         let second = Path::new(SECOND_DIRECTORY).join(format!("{}.program", self.timer().0));
         let disk = rustix::fs::statvfs(self.host_dir.path());
         let is_noexec = disk.is_ok_and(|disk| disk.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC));

@@ -151,14 +151,14 @@ pub enum VerificationStep {
 #[derive(Debug, Default)]
 struct RepeatedTest {
     last_start: Option<Duration>,
-    /// The start of the first failure in a row, their number, and the last reason.
-    failing: Option<(Duration, u32, String)>,
+    /// The start of the first failure in a row, and the last reason.
+    failing: Option<(Duration, String)>,
 }
 
 impl RepeatedTest {
     fn record(&mut self, start: Duration, failure: Option<String>) {
-        let (since, count) = self.failing.take().map_or((start, 0), |(since, count, _)| (since, count));
-        (self.last_start, self.failing) = (Some(start), failure.map(|why| (since, count + 1, why)));
+        let since = self.failing.take().map_or(start, |(since, _)| since);
+        (self.last_start, self.failing) = (Some(start), failure.map(|why| (since, why)));
     }
 
     /// A test is due once after `moment`, and regularly.

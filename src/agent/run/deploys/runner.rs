@@ -250,8 +250,7 @@ impl DeployRunner {
             self.reached = Some((manifest.hash(), reach_before(&node, ports).await));
         }
         let account = deploys.logins.account(manifest.hash());
-        let login_groups = account.map_or(Ok(None), |account| LoginGroups::read(&running.host.accounts, &account));
-        let login_groups = login_groups.map_err(|fault| Failure::new(Exit::Failed, fault))?;
+        let login_groups = LoginGroups::of_operator(&running.host.accounts, account.as_deref())?;
         *deploys.offer.lock() = Some(OfferReport { stage: HostStage::Applying, ..report.clone() });
         let is_claimed = self.follower.claim(&node, manifest.site, offer).await;
         *deploys.offer.lock() = None;

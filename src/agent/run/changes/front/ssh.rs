@@ -200,10 +200,9 @@ impl SentApply {
         let read = |graph: &Path| SitePolicy::read(graph, &self.host_dir.hostname, &labels);
         let mut policy = read(&copy.join(graph))?;
         policy.prepare_checks(&terms, || read(&site.path.join(&history.active_version()?.graph)).ok()).await;
-        let login_groups = account.map_or(Ok(None), |account| LoginGroups::read(&Accounts::new(), &account));
         let previous = PreviousSite {
             directory: DirectoryId::of(&site.path).ok(),
-            login_groups: login_groups.map_err(|fault| Failure::new(Exit::Failed, fault))?,
+            login_groups: LoginGroups::of_operator(&Accounts::new(), account.as_deref())?,
             refreshes: pending_refreshes(&self.applies, &site.path.join(graph)).1.into_iter().map(StoredId).collect(),
             ..PreviousSite::default()
         };

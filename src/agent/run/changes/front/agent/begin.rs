@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::changed_declarations;
 use tokio::task::block_in_place;
 
@@ -73,13 +73,12 @@ fn with_next_apply(
     policy: SitePolicy,
 ) -> Result<ApplyHistory, Failure> {
     let ApplyOrder { offer, terms, site, .. } = order;
-    let account = offer.operator.account.as_ref().filter(|_| terms.can_roll_back());
-    let login_groups = account.map_or(Ok(None), |account| LoginGroups::read(&running.host.accounts, account));
+    let account = offer.operator.account.as_deref().filter(|_| terms.can_roll_back());
     let previous = PreviousSite {
         directory: DirectoryId::of(&site.path).ok(),
         managed: order.managed.clone(),
         setting: site.setting_line()?,
-        login_groups: login_groups.map_err(|fault| Failure::new(Exit::Failed, fault))?,
+        login_groups: LoginGroups::of_operator(&running.host.accounts, account)?,
         ..PreviousSite::default()
     };
     let mut history = applies.history();

@@ -141,7 +141,7 @@ impl Agent {
                 self.accept(&mut loaded);
                 // Without a graph, the exports and pending refreshes of an earlier run stay.
                 if self.has_graph || !is_empty {
-                    self.add_removals_after_edit(&mut loaded);
+                    self.prepare_pruning(&mut loaded, self.occasion_of_edit());
                     self.apply_graph(loaded);
                     self.save_service_record();
                 }

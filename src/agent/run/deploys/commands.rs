@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::{json_size, to_json};
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
@@ -99,7 +100,9 @@ impl FleetQuestions {
         let time_ms = command.time_ms;
         let questions = Arc::clone(self);
         let node = Arc::clone(node);
-        let work = async move { Box::pin(questions.carry_out(&node, &command, by, reader)).await };
+        let work = async move {
+            Box::pin(questions.carry_out(&node, &command, by, reader)).await.map_err(|it| it.to_string())
+        };
         let answer = deploys.commands.answer(key, time_ms, from.peer, Box::pin(work)).await;
         let answer =
             answer.ok_or_else(|| format!("the host accepts at most {COMMANDS_MAX} signed commands in 10 minutes"))?;
@@ -134,11 +137,9 @@ impl FleetQuestions {
         command: &Signed<OperatorCommand>,
         by: String,
         reader: PlanReader,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Failure> {
         match &command.action {
-            OperatorAction::Plan { files: None, .. } => {
-                self.planner.plan_present(reader).await.map(to_json).map_err(|failure| failure.to_string())
-            }
+            OperatorAction::Plan { files: None, .. } => self.planner.plan_present(reader).await.map(to_json),
             OperatorAction::Plan { files: Some(bundle), guards, shared, restart, rollback_target } => {
                 let terms = super::planning::PlanTerms {
                     shared: Some(shared),
@@ -146,39 +147,36 @@ impl FleetQuestions {
                     guards: *guards,
                     rollback_target: *rollback_target,
                 };
-                fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.to_string())?;
-                let plan = self
-                    .planner
-                    .plan_version(*bundle, command.fingerprints(), terms, reader)
-                    .await
-                    .map_err(|failure| failure.to_string());
+                fetch_bundle(node, &self.deploys.blobs, *bundle).await?;
+                let plan = self.planner.plan_version(*bundle, command.fingerprints(), terms, reader).await;
                 self.deploys.tidy(node).await;
                 let mut plan = plan?;
                 plan.failing_check = super::runner::repeat_blocking_check(&self.deploys).await;
                 Ok(to_json(plan))
             }
             OperatorAction::Label { changes, plan: true } => {
-                self.planner.plan_labels(changes, reader).await.map(to_json).map_err(|failure| failure.to_string())
+                self.planner.plan_labels(changes, reader).await.map(to_json)
             }
             other => {
-                let action = other.host_action().ok_or("this signed command is for the leader")?;
+                let action = other
+                    .host_action()
+                    .ok_or_else(|| Failure::new(Exit::Usage, "this signed command is for the leader"))?;
                 if action.is_decision() {
                     self.use_up(command)?;
                 }
-                self.operations.act(&action, Carrier::Signed, &by).await.map_err(|failure| failure.to_string())
+                self.operations.act(&action, Carrier::Signed, &by).await
             }
         }
     }
 
     /// Saves that a command has been carried out, so that a restart does not let anybody repeat it.
-    fn use_up(&self, command: &Signed<OperatorCommand>) -> Result<(), String> {
+    fn use_up(&self, command: &Signed<OperatorCommand>) -> Result<(), Failure> {
         if self.deploys.state().commands.contains_key(&command.hash()) {
-            return Err("this signed command already ran before the agent restarted".to_owned());
+            return Err(Failure::new(Exit::NotAllowed, "this signed command already ran before the agent restarted"));
         }
-        let saved = self.deploys.update(|state| {
+        self.deploys.update(|state| {
             state.commands.retain(|_, time_ms| still_counts(*time_ms));
             state.commands.insert(command.hash(), command.time_ms);
-        });
-        saved.map_err(|failure| failure.to_string())
+        })
     }
 }

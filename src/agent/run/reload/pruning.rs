@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::prune::{Occasion, PruneInput, PruneOptions, QUIET_SITE_NOTE};
 use crate::run::Agent;
+use crate::run::control::pruning::prune_options;
 use crate::run::loading::{LoadedGraph, delay_before};
 
 /// The repairs of this time share one write of the ledger.
@@ -20,24 +21,20 @@ impl Agent {
         self.prepare_pruning(loaded, Occasion::Other);
     }
 
-    fn occasion_of_edit(&self) -> Occasion {
+    fn prune_options(&self, occasion: Occasion) -> PruneOptions {
+        prune_options(&self.running, &self.deploys, PruneOptions { occasion, ..self.settings.prune.clone() })
+    }
+
+    pub(super) fn occasion_of_edit(&self) -> Occasion {
         let may_wait = self.has_graph && !self.settings.exit_when_converged;
         let given = self.settings.prune.occasion;
         if may_wait && given == Occasion::Other { Occasion::Save } else { given }
     }
 
-    pub(super) fn add_removals_after_edit(&self, loaded: &mut LoadedGraph) {
-        self.prepare_pruning(loaded, self.occasion_of_edit());
-    }
-
     /// Whether an edited site has to be read again later, because it removes something and may be half copied.
     pub(super) fn postpones_edit(&mut self, site: &GraphSite, loaded: &mut LoadedGraph) -> bool {
         let occasion = self.occasion_of_edit();
-        let given = crate::run::control::pruning::prune_options(
-            &self.running,
-            &self.deploys,
-            PruneOptions { occasion, ..self.settings.prune.clone() },
-        );
+        let given = self.prune_options(occasion);
         let delay = block_in_place(|| {
             self.settle_ledger_before_load();
             delay_before(&self.running.pruner, site, loaded, &self.settings, &given, &self.host)
@@ -68,8 +65,7 @@ impl Agent {
         changed: Vec<(Vertex, ResourceRelations)>,
         edited: Option<&GraphSite>,
     ) -> bool {
-        let given =
-            crate::run::control::pruning::prune_options(&self.running, &self.deploys, self.settings.prune.clone());
+        let given = self.prune_options(self.settings.prune.occasion);
         block_in_place(|| self.running.pruner.update(changed, edited.zip(Some(&self.settings.options)), &given))
     }
 
@@ -77,18 +73,13 @@ impl Agent {
         let LoadedGraph { graph, relations, exchange, switch, .. } = loaded;
         let (site, options, host) = (&self.site, &self.settings.options, &self.host);
         let input = PruneInput { graph, relations, exchange, switch: switch.as_ref(), site, options, host };
-        let is_site_refused = self.site_watch.rejected_site.is_some();
-        let given = crate::run::control::pruning::prune_options(
-            &self.running,
-            &self.deploys,
-            PruneOptions { occasion, is_site_refused, ..self.settings.prune.clone() },
-        );
         let state = self.deploys.state();
         let new_version = state.verification.as_ref().map(|verification| &verification.manifest);
         let given = PruneOptions {
+            is_site_refused: self.site_watch.rejected_site.is_some(),
             is_deployed_rollback: state.active().is_some_and(|manifest| manifest.is_rollback()),
             undoes_version: state.is_undone_by(new_version.and_then(|manifest| manifest.rollback_target())),
-            ..given
+            ..self.prune_options(occasion)
         };
         let pruner = &self.running.pruner;
         block_in_place(|| {

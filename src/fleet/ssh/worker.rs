@@ -25,7 +25,7 @@ use crate::advice::PROGRAM_LINK;
 use crate::login::MARKER;
 
 use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest, out_of_order};
-use commands::{Applier, HostCommands};
+use commands::HostCommands;
 use lock::HostLock;
 use network::Echoes;
 use places::{host_dir_of, remove_old_programs};
@@ -140,13 +140,8 @@ impl Worker {
                 Err(lacking) => to_json(lacking),
             },
             WorkerRequest::Plan { options, sender, is_enrolled } => {
-                to_json(self.site.as_ref().ok_or_else(out_of_order)?.plan(
-                    &self.host_dir()?,
-                    &options,
-                    sender,
-                    if is_enrolled { Applier::Deploy } else { Applier::Command },
-                    commands,
-                )?)
+                let site = self.site.as_ref().ok_or_else(out_of_order)?;
+                to_json(site.plan(&self.host_dir()?, &options, sender, is_enrolled, commands)?)
             }
             WorkerRequest::PlanAsMember(member) => to_json(
                 self.site.as_ref().ok_or_else(out_of_order)?.plan_as_member(&self.host_dir()?, &member, commands)?,

@@ -67,12 +67,12 @@ impl StagedSite {
         host_dir: &HostDir,
         options: &[String],
         sender: SiteSender,
-        applier: Applier<'_>,
+        is_enrolled: bool,
         commands: &dyn HostCommands,
     ) -> Result<SitePlan, Failure> {
         let site = self.directory.path().join("site");
         let (mut warnings, mut patterns) = (Vec::new(), None);
-        let is_enrolled = matches!(applier, Applier::Deploy);
+        let applier = if is_enrolled { Applier::Deploy } else { Applier::Command };
         let prune = match is_enrolled {
             true => PruneOptions { operator: sender.login, ..self.as_version(host_dir) },
             false => PruneOptions { applied_as: Some(applied_site(host_dir).join(&self.graph)), ..sender.into() },

@@ -170,9 +170,17 @@ async fn try_repair(
         FileRepair::Directory { remove_first } => {
             repair_directory(host, drift, parent_dir, remove_first, change, context).await
         }
-        FileRepair::Members => repair_members_only(host, drift, parent_dir, change, context).await,
+        FileRepair::Members => {
+            let members = repair_members(host, drift, &parent_dir, change, context)?;
+            sync_members(host, desired, parent_dir).await?;
+            Ok(if members == 0 { Applied::Unchanged } else { Applied::changed(members_change_text("", members)) })
+        }
         FileRepair::Attributes => repair_attributes(host, drift, parent_dir, change, context).await,
-        FileRepair::Remove => remove_entry(host, drift, parent_dir, change, context).await,
+        FileRepair::Remove => {
+            remove_present(host, desired, &parent_dir, change, &context.stop)?;
+            sync(host, desired, parent_dir, None).await?;
+            Ok(Applied::changed("removed"))
+        }
         FileRepair::Sync => sync_file_system(host, desired, parent_dir).await,
     }
 }
@@ -295,8 +303,7 @@ async fn write_in_place(
 
 /// Whether the file is missing, needs no name for a check, and is cheap to write a second time.
 fn is_simple_creation(drift: &FileDrift) -> bool {
-    let is_produced = is_produced(drift);
-    drift.present.is_none() && drift.desired.check.is_none() && !is_produced && !may_block(drift)
+    drift.present.is_none() && drift.desired.check.is_none() && !is_produced(drift) && !may_block(drift)
 }
 
 /// Calls `write` with the version that repairs the drift.
@@ -385,19 +392,6 @@ async fn repair_directory(
     Ok(Applied::changed(members_change_text("created", members)))
 }
 
-/// Repairs only the members of a directory.
-async fn repair_members_only(
-    host: &HostServices,
-    drift: &FileDrift,
-    parent_dir: ParentDir,
-    change: &Change<'_>,
-    context: &ApplyContext,
-) -> Result<Applied, Fault> {
-    let members = repair_members(host, drift, &parent_dir, change, context)?;
-    sync_members(host, &drift.desired, parent_dir).await?;
-    Ok(if members == 0 { Applied::Unchanged } else { Applied::changed(members_change_text("", members)) })
-}
-
 async fn repair_attributes(
     host: &HostServices,
     drift: &FileDrift,
@@ -436,18 +430,6 @@ fn members_change_text(change: &'static str, members: usize) -> Cow<'static, str
         ("", members) => format!("{members} entries repaired").into(),
         (change, members) => format!("{change}, {members} entries repaired").into(),
     }
-}
-
-async fn remove_entry(
-    host: &HostServices,
-    drift: &FileDrift,
-    parent_dir: ParentDir,
-    change: &Change<'_>,
-    context: &ApplyContext,
-) -> Result<Applied, Fault> {
-    remove_present(host, &drift.desired, &parent_dir, change, &context.stop)?;
-    sync(host, &drift.desired, parent_dir, None).await?;
-    Ok(Applied::changed("removed"))
 }
 
 /// Syncs what an earlier repair has written but could not sync. It is not known any more which files that were, so the

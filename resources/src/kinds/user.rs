@@ -119,12 +119,8 @@ struct Drift {
 
 impl fmt::Display for Drift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut separator = "";
-        for difference in &self.differences {
-            write!(f, "{separator}{difference}")?;
-            separator = ", ";
-        }
-        Ok(())
+        let differences: Vec<String> = self.differences.iter().map(UserDifference::to_string).collect();
+        f.write_str(&differences.join(", "))
     }
 }
 
@@ -219,20 +215,11 @@ impl Resource for User {
                 return Ok(wait);
             }
         }
-        let numbers = match self.group_numbers(desired).await {
-            Ok(numbers) => numbers,
-            Err(_) if present.is_none() && self.would_be_created(desired, context) => {
-                let keys = desired.authorized_keys.as_ref().and_then(|keys| planned_keys(Some(keys)));
-                return self.drifted(Drift {
-                    keys,
-                    ..self.plan_repair(desired, vec![UserDifference::Missing], None, context)?
-                });
-            }
-            Err(fault) => return editing::fail_or_unknown(context, fault),
-        };
-        let mut differences = match &present {
-            Some(user) => compare::differences(desired, &numbers, user, &self.host.accounts),
-            None => vec![UserDifference::Missing],
+        let mut differences = match (self.group_numbers(desired).await, &present) {
+            (Ok(numbers), Some(user)) => compare::differences(desired, &numbers, user, &self.host.accounts),
+            (Ok(_), None) => vec![UserDifference::Missing],
+            (Err(_), None) if self.would_be_created(desired, context) => vec![UserDifference::Missing],
+            (Err(fault), _) => return editing::fail_or_unknown(context, fault),
         };
         if let Some(user) = present.as_ref().filter(|_| desired.needs_root()) {
             if let Some(why) = self.private_obstacle(context, user)? {
@@ -588,12 +575,9 @@ impl User {
     fn check_uid_free(&self, desired: &Desired, differences: &[UserDifference]) -> Result<(), Fault> {
         let Some(uid) = desired.uid.filter(|_| !desired.shared_uid) else { return Ok(()) };
         let other = self.host.accounts.user_name(uid).filter(|other| *other != self.name);
+        let takes_uid = differences.iter().any(|it| matches!(it, UserDifference::Uid { .. } | UserDifference::Missing));
         match other {
-            Some(other)
-                if differences
-                    .iter()
-                    .any(|difference| difference.is_uid() || *difference == UserDifference::Missing) =>
-            {
+            Some(other) if takes_uid => {
                 let why = format!("uid {uid} belongs to user {other}. To share it, set allowduplicateuid");
                 Err(Fault::new(why))
             }

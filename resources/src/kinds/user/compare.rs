@@ -201,10 +201,6 @@ impl Desired {
 }
 
 impl UserDifference {
-    pub(super) fn is_uid(&self) -> bool {
-        matches!(self, Self::Uid { .. })
-    }
-
     pub(super) fn left_groups(&self) -> Option<Removals> {
         let Self::Groups { actual, wanted } = self else { return None };
         let items = actual.iter().filter(|group| !wanted.contains(group)).cloned().collect();

@@ -345,9 +345,8 @@ fn home_of(name: &str, desired: &Desired) -> PathBuf {
 /// The user comes after its groups and after the parent of its home directory. A removed user leaves its groups first.
 fn relations(name: &str, absent: bool, desired: &Desired) -> ResourceRelations {
     let exclusive_name = Some(format!("the user {name}"));
-    let primary = desired.group.clone().or_else(|| desired.gid.map(|gid| gid.to_string()));
     // Without `group`, a user is created, and removed, together with the group of its own name.
-    let primary = primary.unwrap_or_else(|| name.to_owned());
+    let primary = primary_group(desired).unwrap_or_else(|| name.to_owned());
     let groups: BTreeSet<String> = std::iter::once(primary).chain(desired.groups.iter().flatten().cloned()).collect();
     if absent {
         let former_groups = groups.into_iter().chain(std::iter::once(name.to_owned())).collect::<BTreeSet<_>>();

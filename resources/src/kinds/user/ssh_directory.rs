@@ -34,6 +34,7 @@ const FILE_MODE: u32 = 0o600;
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// What is there now.
+#[derive(Default)]
 struct PresentKeys {
     directory: Option<OwnedFd>,
     text: Vec<u8>,
@@ -149,7 +150,7 @@ fn read_again(user: &AccountUser, verified: Option<FileId>) -> Result<(OwnedFd, 
     })?;
     let path = user.home.join(DIRECTORY);
     let Some(directory) = open_directory(home.as_fd(), &path)? else {
-        return Ok((home, PresentKeys { directory: None, text: Vec::new(), is_private: false, file: None }));
+        return Ok((home, PresentKeys::default()));
     };
     let stat = fstat(&directory).map_err(|error| Fault::path("read", &path, error))?;
     check_owner(&stat, user, &path)?;
@@ -159,12 +160,7 @@ fn read_again(user: &AccountUser, verified: Option<FileId>) -> Result<(OwnedFd, 
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = match openat(&directory, FILE, flags, Mode::empty()) {
         Ok(file) => file,
-        Err(Errno::NOENT) => {
-            return Ok((
-                home,
-                PresentKeys { directory: Some(directory), text: Vec::new(), is_private: false, file: None },
-            ));
-        }
+        Err(Errno::NOENT) => return Ok((home, PresentKeys { directory: Some(directory), ..PresentKeys::default() })),
         Err(Errno::LOOP) => return Err(symbolic_link(&path)),
         Err(error) => return Err(fault(error)),
     };

@@ -278,8 +278,8 @@ impl Resource for Pkg {
             notices_drift_late: true,
             runs_last: is_own_package(&self.package.name),
             // debconf has the answers even if the package has not taken them.
-            check_is_proof: !self.settings.reconfigures(),
-            check_starts_processes: self.settings.reconfigures(),
+            check_is_proof: !self.settings.reconfigure,
+            check_starts_processes: self.settings.reconfigure,
             disturbed_by: Disturbance::PackageTools,
             ..ResourceTraits::DEFAULT
         }
@@ -288,8 +288,9 @@ impl Resource for Pkg {
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let HostServices { packages, watches, .. } = &*self.host;
         let package = packages.watch(watches, self.provider, &self.package.name, &self.package.wanted, signal)?;
-        let answers = self.settings.reconfigures().then_some(Path::new(debconf::DATABASE));
-        let files = self.local_file().into_iter().chain(answers).map(|path| watches.watch_target(path, signal));
+        let answers = self.settings.reconfigure.then_some(Path::new(debconf::DATABASE));
+        let local_file = self.file.as_ref().and_then(PackageFile::path);
+        let files = local_file.into_iter().chain(answers).map(|path| watches.watch_target(path, signal));
         Ok(ResourceWatch::Guard(Box::new((package, files.collect::<Result<Vec<_>, _>>()?))))
     }
 
@@ -355,10 +356,6 @@ fn lacks_version(change: &PackageChange) -> bool {
 }
 
 impl Pkg {
-    fn local_file(&self) -> Option<&Path> {
-        self.file.as_ref()?.path()
-    }
-
     /// The rest of the check, for a package that needs no transaction as far as is known.
     async fn check_settings(
         &self,
@@ -366,8 +363,9 @@ impl Pkg {
         context: &CheckContext,
     ) -> Result<CheckResult<PkgDrift>, Fault> {
         let (packages, is_plan) = (&self.host.packages, context.purpose != Purpose::Converge);
-        let mut differences =
-            self.settings.describe(change, &packages.maintenance(self.provider), context.is_unfinished).await?;
+        let found =
+            self.settings.differences(change, &packages.maintenance(self.provider), context.is_unfinished).await?;
+        let mut differences: Vec<String> = found.iter().map(ToString::to_string).collect();
         if lacks_version(change) {
             let words = "the package file's version is not known yet".to_owned();
             if is_plan && differences.is_empty() {
@@ -462,7 +460,7 @@ impl Pkg {
         }
         let (packages, planned) = (&self.host.packages, &context.planned_effects);
         let mut parts = vec![difference.to_string()];
-        parts.extend(self.settings.purges().then(|| "would be purged".to_owned()));
+        parts.extend(self.settings.purge.then(|| "would be purged".to_owned()));
         parts.extend((change.hold == Some(true)).then(|| "would be put on hold".to_owned()));
         if change.origin == PackageOrigin::UnreadFile {
             parts.push("the package file and its dependencies are only checked when applying".to_owned());

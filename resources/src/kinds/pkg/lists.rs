@@ -20,6 +20,7 @@ use crate::kind::{
 };
 use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
 use crate::traits::{CreatedPaths, Identity, KindTraits, Subject};
+use crate::uncompared::Uncompared;
 use crate::vocabulary::TimeUnit;
 
 /// The kind's table entry.
@@ -78,19 +79,13 @@ const AGE_MAX_MIN: Duration = Duration::from_secs(60);
 /// The longest sleep: a refresh may have failed, or the clock may have been set.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct PkgLists {
     provider: Provider,
     age_max: Duration,
     host: HostRef,
     /// Set while a refresh is due.
-    announcement: Mutex<Option<Arc<()>>>,
-}
-
-impl PartialEq for PkgLists {
-    fn eq(&self, other: &Self) -> bool {
-        (self.provider, self.age_max) == (other.provider, other.age_max)
-    }
+    announcement: Uncompared<Mutex<Option<Arc<()>>>>,
 }
 
 /// The age of the lists, if it is known.
@@ -185,6 +180,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         wants: PackageStep::Lists.earlier(),
         ..ResourceRelations::default()
     };
-    let lists = PkgLists { provider, age_max, host: HostRef(Arc::clone(context.host)), announcement: Mutex::default() };
+    let lists =
+        PkgLists { provider, age_max, host: HostRef(Arc::clone(context.host)), announcement: Uncompared::default() };
     Ok(BuiltResource { resource: Arc::new(lists), relations, warnings: Vec::new() })
 }

@@ -12,11 +12,11 @@ use crate::kind::{ParamProblem, Params};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct PackageSettings {
-    purge: bool,
-    reconfigure: bool,
+    pub(super) purge: bool,
+    pub(super) reconfigure: bool,
 }
 
-enum SettingDifference {
+pub(super) enum SettingDifference {
     Leftovers,
     Hold {
         wanted: bool,
@@ -71,15 +71,7 @@ impl PackageSettings {
         Self { purge: state == "purged", reconfigure }
     }
 
-    pub(super) fn purges(&self) -> bool {
-        self.purge
-    }
-
-    pub(super) fn reconfigures(&self) -> bool {
-        self.reconfigure
-    }
-
-    async fn differences(
+    pub(super) async fn differences(
         &self,
         package: &PackageChange,
         tool: &PackageMaintenance<'_>,
@@ -105,16 +97,6 @@ impl PackageSettings {
             }
         }
         Ok(found)
-    }
-
-    /// The differences in words.
-    pub(super) async fn describe(
-        &self,
-        package: &PackageChange,
-        tool: &PackageMaintenance<'_>,
-        is_unfinished: bool,
-    ) -> Result<Vec<String>, Fault> {
-        Ok(self.differences(package, tool, is_unfinished).await?.iter().map(ToString::to_string).collect())
     }
 
     /// Repairs the differences, and returns what was done.

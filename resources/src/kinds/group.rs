@@ -387,35 +387,25 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         return Err(problems);
     }
     let name = context.original_name.to_owned();
-    let exclusive_name = Some(format!("the group {name}"));
-    let relations = match absent {
-        true => ResourceRelations {
-            wants: vec![DependencyKey::MemberRemoval(name.clone())],
-            teardown: Some(Teardown::removing(DependencyKey::Group(name.clone()))),
-            exclusive_name,
-            ..ResourceRelations::default()
-        },
-        false => {
-            let names = std::iter::once(name.clone()).chain(gid.map(|gid| gid.to_string()));
-            ResourceRelations {
-                provides: names.map(DependencyKey::Group).collect(),
-                exclusive_name,
-                ..ResourceRelations::default()
-            }
-        }
-    };
-    let relations = ResourceRelations {
-        objects: [ManagedObject::reported_only(
-            format!("the group {name}"),
-            Evidence::Group(name.clone()),
-            Remedy::declare_absent(),
-        )
-        .unwanted_if(absent)]
-        .into(),
+    let object = ManagedObject::reported_only(
+        format!("the group {name}"),
+        Evidence::Group(name.clone()),
+        Remedy::declare_absent(),
+    );
+    let mut relations = ResourceRelations {
+        exclusive_name: Some(format!("the group {name}")),
+        objects: [object.unwanted_if(absent)].into(),
         also_writes: vec!["/etc/group".into()],
         only_members: only_members.as_ref().map(|users| users.iter().cloned().map(DependencyKey::User).collect()),
-        ..relations
+        ..ResourceRelations::default()
     };
+    if absent {
+        relations.wants = vec![DependencyKey::MemberRemoval(name.clone())];
+        relations.teardown = Some(Teardown::removing(DependencyKey::Group(name.clone())));
+    } else {
+        let names = std::iter::once(name.clone()).chain(gid.map(|gid| gid.to_string()));
+        relations.provides = names.map(DependencyKey::Group).collect();
+    }
     let wanted = if absent { WantedGroup::Absent } else { WantedGroup::Exists { gid } };
     let system = params.bool("system").unwrap_or(false);
     let owner = context.removal_owner(INFO.name);

@@ -254,10 +254,7 @@ impl Sysctl {
     }
 
     fn check_writable(&self) -> Result<(), Fault> {
-        match accessat(CWD, &self.proc_path, Access::WRITE_OK, AtFlags::EACCESS) {
-            Ok(()) => Ok(()),
-            Err(error) => Err(self.write_fault(error)),
-        }
+        accessat(CWD, &self.proc_path, Access::WRITE_OK, AtFlags::EACCESS).map_err(|error| self.write_fault(error))
     }
 
     fn write_fault(&self, error: Errno) -> Fault {
@@ -339,27 +336,19 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         persist.then(|| ManagedObject::at(&path, evidence)).into_iter().chain(runtime.then_some(running)).into();
     let boot_file = persist.then(|| PartlyManagedFile::new(&path, file, context));
     let exclusive_name = Some(format!("the parameter {key}"));
-    let relations = match persist {
-        false => ResourceRelations { exclusive_name, ..ResourceRelations::default() },
-        true => ResourceRelations {
-            wants: vec![
-                DependencyKey::NearestParent(path.clone()),
-                DependencyKey::PackageOf(path.clone()),
-                // Another resource may remove a line there that would undo the value at boot.
-                DependencyKey::Path(boot_files::CONFIG_FILE.into()),
-            ],
-            provides: vec![DependencyKey::Path(path.clone())],
-            owns: Some(path),
-            exclusive_name,
-            ..ResourceRelations::default()
-        },
-    };
+    let mut relations = ResourceRelations { exclusive_name, objects, ..ResourceRelations::default() };
+    if persist {
+        relations.wants = vec![
+            DependencyKey::NearestParent(path.clone()),
+            DependencyKey::PackageOf(path.clone()),
+            // Another resource may remove a line there that would undo the value at boot.
+            DependencyKey::Path(boot_files::CONFIG_FILE.into()),
+        ];
+        relations.provides = vec![DependencyKey::Path(path.clone())];
+        relations.owns = Some(path);
+    }
     let resource = Sysctl { key, value, proc_path, runtime, boot_file, host };
-    Ok(BuiltResource {
-        resource: Arc::new(resource),
-        relations: ResourceRelations { objects, ..relations },
-        warnings: Vec::new(),
-    })
+    Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
 }
 
 /// The kernel has one setting in two units. The one that is not in use reads 0, and may refuse that value.

@@ -226,36 +226,23 @@ fn relations(path: &Path, wanted: &WantedMount, fstab: Option<PathBuf>) -> Resou
     wants.push(DependencyKey::PackageOf(path.to_path_buf()));
     wants.extend(fstab.map(DependencyKey::Path));
     let mount_exemption = Some(Box::new(MountExemption { later_mounts: vec![path.into()], ..Default::default() }));
-    let mut tool_paths = vec![path.to_path_buf()];
+    let tool_paths = vec![path.to_path_buf()];
+    let mut relations =
+        ResourceRelations { wants, tool_paths, mount_exemption, exclusive_name, ..ResourceRelations::default() };
     let WantedMount::Mounted(spec) = wanted else {
-        let teardown = Some(Box::default());
-        return ResourceRelations {
-            wants,
-            tool_paths,
-            teardown,
-            mount_exemption,
-            exclusive_name,
-            ..ResourceRelations::default()
-        };
+        return ResourceRelations { teardown: Some(Box::default()), ..relations };
     };
     if spec.device.starts_with('/') {
         let device = normalize_path(Path::new(&spec.device));
-        tool_paths.push(device.clone());
-        wants.extend([DependencyKey::Path(device.clone()), DependencyKey::PackageOf(device)]);
+        relations.tool_paths.push(device.clone());
+        relations.wants.extend([DependencyKey::Path(device.clone()), DependencyKey::PackageOf(device)]);
     }
     // Such as the directories of an overlay, or a file with credentials.
-    let uses: Vec<_> = spec.options.iter().flat_map(|option| paths_in_text(option, None)).collect();
-    tool_paths.extend(uses.iter().cloned());
-    ResourceRelations {
-        uses,
-        tool_paths,
-        mount_exemption,
-        writes_into: Vec::from_iter(path.parent().map(Into::into)),
-        provides: vec![DependencyKey::Path(path.to_path_buf())],
-        wants,
-        exclusive_name,
-        ..ResourceRelations::default()
-    }
+    relations.uses = spec.options.iter().flat_map(|option| paths_in_text(option, None)).collect();
+    relations.tool_paths.extend(relations.uses.iter().cloned());
+    relations.writes_into = Vec::from_iter(path.parent().map(Into::into));
+    relations.provides = vec![DependencyKey::Path(path.to_path_buf())];
+    relations
 }
 
 #[cfg(test)]

@@ -245,23 +245,10 @@ fn build_with(
 ) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
     let mut report = |field, message: &dyn ToString| problems.push(ParamProblem::new(field, message.to_string()));
-    let url = match params.non_empty_text("url").as_deref().map(DownloadUrl::parse) {
-        Some(Ok(url)) => Some(url),
-        Some(Err(why)) => {
-            report("url", &why);
-            None
-        }
-        None => {
-            report("url", &"is required");
-            None
-        }
-    };
+    let url = params.non_empty_text("url").ok_or_else(|| "is required".to_owned());
+    let url = url.and_then(|text| DownloadUrl::parse(&text)).map_err(|why| report("url", &why)).ok();
     let sha256 = match params.non_empty_text("sha256").as_deref().map(Checksum::parse) {
-        Some(Err(why)) => {
-            report("sha256", &why);
-            None
-        }
-        Some(Ok(checksum)) => Some(checksum),
+        Some(checksum) => checksum.map_err(|why| report("sha256", &why)).ok(),
         None if url.as_ref().is_some_and(|url| !url.is_secure()) => {
             report("sha256", &"is required with http: without encryption, the file could be replaced in transit");
             None

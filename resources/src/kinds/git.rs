@@ -371,16 +371,12 @@ impl Resource for Checkout {
             Box::pin(self.create_clone(&directory, contents, &git, &target)).await?;
         }
         let updated = Box::pin(self.update(git, &target)).await;
-        Ok(
-            match (
-                contents,
-                updated.map_err(|fault| fault.after_change(contents != Contents::Clone || mode.is_some()))?,
-            ) {
-                (Contents::Clone, false) if mode.is_some() => Applied::changed("mode set"),
-                (Contents::Clone, false) => Applied::Unchanged,
-                (Contents::Clone, true) => Applied::changed(format!("checked out {target}")),
-                _ => Applied::changed(format!("cloned at {target}")),
-            },
-        )
+        let updated = updated.map_err(|fault| fault.after_change(contents != Contents::Clone || mode.is_some()))?;
+        Ok(match (contents, updated) {
+            (Contents::Clone, false) if mode.is_some() => Applied::changed("mode set"),
+            (Contents::Clone, false) => Applied::Unchanged,
+            (Contents::Clone, true) => Applied::changed(format!("checked out {target}")),
+            _ => Applied::changed(format!("cloned at {target}")),
+        })
     }
 }

@@ -3,8 +3,6 @@
 //! The events match exactly the times of the crontab line. A text that is not a crontab line is passed to systemd
 //! unchanged.
 
-use std::fmt::Write as _;
-
 /// The limit for a schedule. A longer one is a mistake.
 const SCHEDULE_CHARS_MAX: usize = 1000;
 
@@ -158,7 +156,7 @@ impl CronField {
                 }
             };
             let (first, last) = match range.split_once('-') {
-                _ if range == "*" => (self.first, self.last.min(self.last_of_star())),
+                _ if range == "*" => (self.first, self.last_of_star()),
                 Some((first, last)) => (self.value(first, item)?, self.last_value(last, item)?),
                 // `5/10` means every tenth value from 5 to the end.
                 None if item.contains('/') => (self.value(range, item)?, self.last),
@@ -204,13 +202,7 @@ impl CronField {
         if allowed.values.len() == all {
             return "*".to_owned();
         }
-        let mut out = String::new();
-        for value in &allowed.values {
-            let comma = if out.is_empty() { "" } else { "," };
-            // Writing to a text does not fail.
-            write!(out, "{comma}{value:02}").ok();
-        }
-        out
+        allowed.values.iter().map(|value| format!("{value:02}")).collect::<Vec<_>>().join(",")
     }
 }
 

@@ -508,13 +508,8 @@ fn isolation(params: &mut Params, issues: &mut ExecProblems) -> Option<Isolation
         }
         return None;
     }
-    match Isolation::parse(&unit) {
-        Ok(isolation) => Some(isolation),
-        Err(messages) => {
-            issues.problems.extend(messages.into_iter().map(|message| ParamProblem::new("unit", message)));
-            None
-        }
-    }
+    let problem = |message: String| ParamProblem::new("unit", message);
+    Isolation::parse(&unit).map_err(|messages| issues.problems.extend(messages.into_iter().map(problem))).ok()
 }
 
 fn duration(params: &mut Params, field: &'static str, issues: &mut ExecProblems) -> Option<Duration> {

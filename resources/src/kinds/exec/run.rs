@@ -50,10 +50,7 @@ pub(super) async fn run_guard(
 ) -> Result<bool, Fault> {
     let _permit = acquire_permit().await;
     let mut output = logged_output(&settings.id, settings.log_level(OutputLevel::Debug));
-    let child = checked_settings.start(command).await.map_err(|fault| {
-        let message = format!("{name}: {fault}");
-        fault.with_message(message)
-    })?;
+    let child = checked_settings.start(command).await.map_err(|fault| super::name_command(name, fault))?;
     // The end of the refused output that the guard has not printed yet. `None` after it has printed something else.
     let mut unprinted = refused_output.map(str::as_bytes);
     let mut sink = |stream, bytes: &[u8]| {

@@ -46,30 +46,30 @@ struct Noop {
     passes_refresh: bool,
 }
 
-/// The drift of a noop. It has no values, because a noop never drifts.
+/// The drift of a kind that never drifts. It has no values.
 #[derive(Debug)]
-struct NoopDrift(Infallible);
+pub(super) struct NoDrift(pub(super) Infallible);
 
-impl std::fmt::Display for NoopDrift {
+impl std::fmt::Display for NoDrift {
     fn fmt(&self, _: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {}
     }
 }
 
-impl Drift for NoopDrift {}
+impl Drift for NoDrift {}
 
 impl Resource for Noop {
-    type Drift = NoopDrift;
+    type Drift = NoDrift;
 
     fn traits(&self) -> ResourceTraits {
         ResourceTraits { passes_refresh: self.passes_refresh, ..ResourceTraits::DEFAULT }
     }
 
-    async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoopDrift>, Fault> {
+    async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoDrift>, Fault> {
         Ok(CheckResult::Converged)
     }
 
-    async fn apply(&self, drift: NoopDrift, _: &ApplyContext) -> Result<Applied, Fault> {
+    async fn apply(&self, drift: NoDrift, _: &ApplyContext) -> Result<Applied, Fault> {
         match drift.0 {}
     }
 }

@@ -1,18 +1,15 @@
 //! `timer`: ticks at an interval. Each tick makes the engine check the resources directly after it.
 
-use std::convert::Infallible;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
 
-use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource, ResourceWatch, Signal,
-};
+use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal};
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
+use crate::kinds::flow::noop::NoDrift;
 use crate::traits::{CreatedPaths, Identity, KindTraits};
 use crate::uncompared::Uncompared;
 
@@ -65,30 +62,18 @@ struct Timer {
     restart: Uncompared<Arc<Notify>>,
 }
 
-/// The drift of a timer. It has no values, because a timer never drifts.
-#[derive(Debug)]
-struct TimerDrift(Infallible);
-
-impl fmt::Display for TimerDrift {
-    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {}
-    }
-}
-
-impl Drift for TimerDrift {}
-
 impl Resource for Timer {
-    type Drift = TimerDrift;
+    type Drift = NoDrift;
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         Ok(ResourceWatch::Task(Box::pin(run_ticks(self.interval, Arc::clone(&self.restart.0), signal.clone()))))
     }
 
-    async fn check(&self, _: &CheckContext) -> Result<CheckResult<TimerDrift>, Fault> {
+    async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoDrift>, Fault> {
         Ok(CheckResult::Converged)
     }
 
-    async fn apply(&self, drift: TimerDrift, _: &ApplyContext) -> Result<Applied, Fault> {
+    async fn apply(&self, drift: NoDrift, _: &ApplyContext) -> Result<Applied, Fault> {
         match drift.0 {}
     }
 

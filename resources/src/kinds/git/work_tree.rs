@@ -208,8 +208,7 @@ impl<'a> WorkTree<'a> {
         if self.head.is_none() || !remote::has_commit(&self.git, &target.commit).await? {
             return Ok(None);
         }
-        let listing = self.git.tool(&["ls-files", "-vz"]);
-        let listing = self.git.run_tool("ls-files", listing).await?;
+        let listing = self.git.run(&["ls-files", "-vz"]).await?;
         for entry in listing.split('\0') {
             let Some(("S" | "s" | "h", path)) = entry.split_once(' ') else { continue };
             // A sparse checkout marks the files that it leaves out.

@@ -1,10 +1,10 @@
 //! The three names of a machine: where each is stored, what it may contain, and how its file is written.
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::{fmt, fs};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::files::if_present;
 use mgmt_host::system::lines::TextLines;
 
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
@@ -56,11 +56,8 @@ impl HostnameKind {
         let Some(path) = self.file() else {
             return Ok(rustix::system::uname().nodename().to_string_lossy().into_owned());
         };
-        match fs::read(path) {
-            Ok(bytes) => Ok(self.parse_file(&String::from_utf8_lossy(&bytes))),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-            Err(error) => Err(Fault::path("read", Path::new(path), error)),
-        }
+        let bytes = if_present(fs::read(path)).map_err(|error| Fault::path("read", Path::new(path), error))?;
+        Ok(self.parse_file(&String::from_utf8_lossy(&bytes.unwrap_or_default())))
     }
 
     /// Reads the name from the text of its file.

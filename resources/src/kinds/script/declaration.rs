@@ -52,7 +52,6 @@ pub fn register(manifest: Manifest, folder: ScriptFolder) -> &'static KindInfo {
         };
         let kind = &*Box::leak(Box::new(ScriptKind {
             is_trusted: folder.is_shipped.into(),
-            is_shipped: folder.is_shipped,
             manifest,
             folder,
             turns,
@@ -210,10 +209,8 @@ fn object(name: String, resource: &ScriptResource, removal: Declaration) -> Mana
         (None, _, None) => ManagedObject::reported_only(name, Evidence::CheckOnly, Remedy::RevertManually),
     };
     let object = ManagedObject { grants_access: access.is_some(), ..object };
-    let is_compared =
-        |it: &Argument| it.value.is_some() && !matches!(it.comparison, Comparison::Key | Comparison::Never);
     object
-        .with_settings(arguments.iter().map(|it| (it.name.to_string(), is_compared(it))))
+        .with_settings(arguments.iter().map(|it| (it.name.to_string(), it.is_compared())))
         .unwanted_if(resource.wants_absence())
 }
 

@@ -37,8 +37,6 @@ pub(super) struct ScriptKind {
     pub(super) shared: SharedWork,
     /// Whether these bytes are part of this program, or of a graph that it has put in force.
     pub(super) is_trusted: AtomicBool,
-    /// Whether it comes with mgmt.
-    pub(super) is_shipped: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -318,7 +316,7 @@ impl ScriptResource {
         let may_get = match context.purpose {
             Purpose::Converge | Purpose::Plan => true,
             Purpose::PlanWithoutGuards => self.kind.is_trusted.load(Ordering::Relaxed),
-            Purpose::PlanAhead => self.kind.is_shipped,
+            Purpose::PlanAhead => self.kind.folder.is_shipped,
         };
         if !may_get {
             return Ok(CheckResult::Unknown("its `run get` was not run, because it counts as a guard".to_owned()));

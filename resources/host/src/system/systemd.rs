@@ -25,11 +25,10 @@ use crate::system::watches::FileWatches;
 
 pub use calls::LinkChange;
 pub use followed::{FollowedService, JudgedService};
-pub use manager::JobType;
-pub use manager::{ServiceManager, UnitProperty};
+pub use manager::{JobType, ServiceManager, UnitProperty};
 pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitClaim, UnitSubscription};
 pub use runs::{RunEnd, RunFailure, RunRules, RunVerdict, ServiceRole, Touch, UnitRuns};
-pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit, UnitActivity};
+pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit};
 
 /// The directory for units of the administrator.
 pub const UNIT_DIRECTORY: &str = "/etc/systemd/system";

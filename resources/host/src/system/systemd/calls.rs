@@ -55,13 +55,13 @@ impl ManagerCalls {
         self.connection.call_method(Some(SYSTEMD_NAME), path, Some(interface), method, body).await
     }
 
-    async fn call_manager(&self, method: &str, body: &(impl Serialize + DynamicType + Sync)) -> Result<Message, Fault> {
+    pub(super) async fn call_manager(
+        &self,
+        method: &str,
+        body: &(impl Serialize + DynamicType + Sync),
+    ) -> Result<Message, Fault> {
         let reply = self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, method, body).await;
         reply.map_err(|error| Fault::new(error_text(&error)))
-    }
-
-    pub(super) async fn reload(&self) -> Result<(), Fault> {
-        self.call_manager("Reload", &()).await.map(drop)
     }
 
     /// Returns whether a link was created or removed. After an error, some links may have changed.

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{SelectAll, select_all};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{Notify, Semaphore, watch as latest};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use zbus::message::Type;
 use zbus::{Connection, MatchRule, Message, MessageStream, ObjectPath, Variant};
 
@@ -111,7 +111,6 @@ impl SignalListener {
             Ok(false) => Err(Fault::new("systemd is not connected to D-Bus")),
             Err(error) => return bus_fault(&error),
         };
-        let mut delay: Option<std::pin::Pin<Box<Sleep>>> = None;
         let calls = ManagerCalls { connection: connection.clone(), permits: Arc::clone(&self.call_permits) };
         let (mut comparison, mut comparison_due): (Option<BoxFuture<'_, ()>>, bool) = (None, false);
         loop {
@@ -122,12 +121,6 @@ impl SignalListener {
                     sleep(SUBSCRIBE_RETRY_DELAY).await;
                 } else {
                     std::future::pending::<()>().await;
-                }
-            };
-            let delay_end = async {
-                match delay.as_mut() {
-                    Some(delay) => delay.await,
-                    None => std::future::pending().await,
                 }
             };
             let comparison_end = async {
@@ -143,13 +136,8 @@ impl SignalListener {
                     Some(Err(error)) => return bus_fault(&error),
                     None => return Fault::new("the connection to the bus was closed"),
                 },
-                () = delay_end => {
-                    delay = None;
-                    SignalEffect::Nothing
-                }
                 () = comparison_end => {
                     comparison = None;
-                    delay = Some(Box::pin(sleep(COMPARE_ALL_INTERVAL)));
                     SignalEffect::Nothing
                 }
                 () = retry => SignalEffect::SystemdBack,
@@ -163,9 +151,9 @@ impl SignalListener {
                     continue;
                 }
             }
-            if comparison_due && delay.is_none() && comparison.is_none() {
+            if comparison_due && comparison.is_none() {
                 comparison_due = false;
-                comparison = Some(Box::pin(self.raise_changed_units(&calls)));
+                comparison = Some(Box::pin(self.raise_changed_units(&calls).then(|()| sleep(COMPARE_ALL_INTERVAL))));
             }
         }
     }
@@ -209,13 +197,12 @@ impl SignalListener {
 
     fn set_disconnected(&self, fault: Fault) {
         let was_connected = self.was_connected.load(Ordering::Relaxed);
-        self.bus_state.send_if_modified(|state| {
+        self.bus_state.send_modify(|state| {
             let is_new = !matches!(state, BusState::Disconnected(_));
             if is_new && was_connected {
                 tracing::warn!("lost the connection to systemd; units are not watched until it is back: {fault}");
             }
             *state = BusState::Disconnected(fault);
-            true
         });
         self.registry.drop_waiting();
     }
@@ -287,11 +274,7 @@ impl SignalListener {
         let signal = Signal::without_vertex(Arc::clone(&wake_sink) as Arc<dyn SignalReceiver>, 0);
         let guard: Option<FileWatchGuard> =
             self.bus.socket().and_then(|path| self.watches.watch_path(&path, &signal).ok());
-        tokio::select! {
-            biased;
-            () = wake_sink.0.notified() => {}
-            () = sleep(delay) => {}
-        }
+        timeout(delay, wake_sink.0.notified()).await.ok();
         drop(guard);
     }
 }

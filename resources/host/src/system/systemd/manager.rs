@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch as latest};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::export::serde::Serialize;
-use zbus::{Connection, DynamicType, Message, ObjectPath, Variant};
+use zbus::{DynamicType, Message, ObjectPath, Variant};
 
 use crate::system::bus::{Bus, error_name, error_text};
 use crate::system::systemd::calls::{
@@ -26,7 +26,7 @@ use crate::system::systemd::registry::{
 };
 use crate::system::systemd::reloads::{LinkRequest, ReloadQueue};
 use crate::system::systemd::runs::{RunRules, UnitRuns};
-use crate::system::systemd::unit::{self, JobResult, LoadState, SystemdUnit, UnitActivity, UnitStateDigest};
+use crate::system::systemd::unit::{self, JobResult, LoadState, SystemdUnit, UnitStateDigest};
 use crate::system::watches::FileWatches;
 
 /// How long a running operation waits for a lost connection to come back.
@@ -74,10 +74,6 @@ pub enum UnitProperty {
     Flag(bool),
     /// An unsigned number, such as a number of bytes: `MemoryMax`, `TasksMax`, `CPUQuotaPerSecUSec`.
     Number(u64),
-    /// A small signed number: `Nice`, `OOMScoreAdjust`.
-    Integer(i32),
-    /// A list of texts: `After`.
-    Texts(Vec<String>),
     /// A share of the total, scaled to 2³²: `MemoryMaxScale`.
     Share(u32),
     /// A bit mask: `AllowedCPUs`.
@@ -90,8 +86,6 @@ impl From<&UnitProperty> for Variant<'static> {
             UnitProperty::Text(text) => Variant::from(text.clone()),
             UnitProperty::Flag(flag) => Variant::from(*flag),
             UnitProperty::Number(number) => Variant::from(*number),
-            UnitProperty::Integer(number) => Variant::from(*number),
-            UnitProperty::Texts(texts) => Variant::from(texts.clone()),
             UnitProperty::Share(part) => Variant::from(*part),
             UnitProperty::Bytes(bytes) => Variant::from(bytes.clone()),
         }
@@ -304,32 +298,33 @@ impl ServiceManager {
 
     /// Whether the host is shutting down. False if systemd cannot be asked.
     pub async fn is_stopping(&self) -> bool {
-        self.missing().is_none()
-            && self.property::<String>("SystemState").await.is_some_and(|state| state == "stopping")
+        self.property::<String>("SystemState").await.is_some_and(|state| state == "stopping")
     }
 
     /// Whether the boot is over, and no shutdown has begun.
     pub async fn is_running(&self) -> bool {
-        self.missing().is_none()
-            && self
-                .property::<String>("SystemState")
-                .await
-                .is_some_and(|state| ["running", "degraded"].contains(&&*state))
+        self.property::<String>("SystemState").await.is_some_and(|state| ["running", "degraded"].contains(&&*state))
     }
 
     /// A property of the manager; `None` if it has none of this name and type, or cannot be reached.
     async fn property<T: TryFrom<zbus::OwnedVariant>>(&self, name: &str) -> Option<T> {
-        let reply =
-            self.call_at(SYSTEMD_PATH, "org.freedesktop.DBus.Properties", "Get", &(MANAGER_INTERFACE, name)).await;
-        reply.ok()?.body().deserialize::<zbus::OwnedVariant>().ok()?.try_into().ok()
+        let reply = self.get_property(SYSTEMD_PATH, MANAGER_INTERFACE, name).await.ok()??;
+        reply.body().deserialize::<zbus::OwnedVariant>().ok()?.try_into().ok()
     }
 
-    /// Reads what a unit does at present.
+    /// systemd's reply with the value of a property. `None` if the object has no such property.
+    async fn get_property(&self, path: &str, interface: &str, name: &str) -> Result<Option<Message>, Fault> {
+        let calls = self.calls().await?;
+        Ok(calls.try_call(path, "org.freedesktop.DBus.Properties", "Get", &(interface, name)).await.ok())
+    }
+
+    /// Reads what a unit does at present. This is cheaper than [`read_unit`](Self::read_unit), for which systemd
+    /// searches the unit's links, but `file_state` and `needs_reload` are unreliable.
     ///
     /// # Errors
     /// The unit name is invalid, or systemd cannot be reached.
-    pub async fn read_activity(&self, unit: &str) -> Result<UnitActivity, Fault> {
-        self.calls().await?.remembered_unit(unit).await.map(UnitActivity::from)
+    pub async fn read_activity(&self, unit: &str) -> Result<SystemdUnit, Fault> {
+        self.calls().await?.remembered_unit(unit).await
     }
 
     /// Makes systemd remember a unit after it has ended, until [`release`](Self::release) or the end of the connection.
@@ -371,10 +366,9 @@ impl ServiceManager {
         let Some(interface) = unit.rsplit_once('.').and_then(|(_, suffix)| type_interface(suffix)) else {
             return Ok(None);
         };
-        let reply = self
-            .try_call(&unit::unit_path(unit), "org.freedesktop.DBus.Properties", "Get", &(interface, property))
-            .await?;
-        let Ok(reply) = reply else { return Ok(None) };
+        let Some(reply) = self.get_property(&unit::unit_path(unit), interface, property).await? else {
+            return Ok(None);
+        };
         let body = reply.body();
         Ok(match body.deserialize::<Variant<'_>>() {
             Ok(Variant::Str(text)) => Some(text.to_string()),
@@ -416,9 +410,9 @@ impl ServiceManager {
     where
         Vec<T>: for<'v> TryFrom<Variant<'v>, Error = zbus::Error>,
     {
-        let reply =
-            self.try_call(&unit::unit_path(unit), "org.freedesktop.DBus.Properties", "Get", &(interface, name)).await?;
-        let Ok(reply) = reply else { return Ok(Vec::new()) };
+        let Some(reply) = self.get_property(&unit::unit_path(unit), interface, name).await? else {
+            return Ok(Vec::new());
+        };
         let body = reply.body();
         let list = body.deserialize::<Variant<'_>>().and_then(Vec::<T>::try_from);
         list.map_err(|error| unreadable_reply(&error))
@@ -473,11 +467,7 @@ impl ServiceManager {
         let mut all_properties: Vec<(&str, Variant<'_>)> = vec![("PIDs", Variant::from(pids.to_vec()))];
         all_properties.extend(properties.iter().map(|(name, value)| (name.as_str(), Variant::from(value))));
         let auxiliary_units: Vec<(&str, Vec<(&str, Variant<'_>)>)> = Vec::new();
-        let call = self.registry.begin_call();
-        let job = self.create_job("StartTransientUnit", &(name, "fail", all_properties, auxiliary_units)).await?;
-        let receiver = call.job_result(&job);
-        drop(call);
-        match self.wait_for_result(&job, receiver, stop).await? {
+        match self.request_job("StartTransientUnit", &(name, "fail", all_properties, auxiliary_units), stop).await? {
             JobResult::Done | JobResult::Unknown => Ok(()),
             JobResult::Cancelled => Err(Fault::new(format!("cancelled while {name} was being created"))),
             JobResult::Other(result) => Err(Fault::new(format!("cannot create {name}: {result}"))),
@@ -499,35 +489,32 @@ impl ServiceManager {
         body: &(impl Serialize + DynamicType + Sync),
         gone: &str,
     ) -> Result<bool, Fault> {
-        match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, method, body).await? {
+        match self.calls().await?.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, method, body).await {
             Ok(_) => Ok(true),
             Err(error) if error_name(&error).as_deref() == Some(gone) => Ok(false),
             Err(error) => Err(Fault::new(error_text(&error))),
         }
     }
 
-    pub(super) fn registry(&self) -> &UnitSubscriptions {
-        &self.registry
-    }
-
-    /// Requests a job and returns its path.
-    async fn create_job(&self, method: &str, body: &(impl Serialize + DynamicType + Sync)) -> Result<String, Fault> {
+    /// Calls a method that creates a job, and waits for the job's end.
+    async fn request_job(
+        &self,
+        method: &str,
+        body: &(impl Serialize + DynamicType + Sync),
+        stop: &StopSignal,
+    ) -> Result<JobResult, Fault> {
+        let call = self.registry.begin_call();
         let reply = self.call(method, body).await?;
-        let body = reply.body();
-        let path = body.deserialize::<ObjectPath<'_>>().map_err(|error| unreadable_reply(&error))?;
-        Ok(path.to_string())
+        let job = reply.body().deserialize::<ObjectPath<'_>>().map_err(|error| unreadable_reply(&error))?.to_string();
+        let receiver = call.job_result(&job);
+        drop(call);
+        self.wait_for_result(&job, receiver, stop).await
     }
 
-    /// Whether systemd still has this job.
-    async fn has_job(&self, job: &str) -> Result<bool, Fault> {
+    /// Calls a method for the job at this path. Returns whether systemd still had the job.
+    async fn call_for_job(&self, method: &str, job: &str) -> Result<bool, Fault> {
         let Some(id) = job.rsplit('/').next().and_then(|id| id.parse::<u32>().ok()) else { return Ok(false) };
-        self.call_unless_gone("GetJob", &(id,), NO_SUCH_JOB).await
-    }
-
-    /// Cancels a job if it still exists.
-    async fn cancel(&self, job: &str) -> Result<(), Fault> {
-        let Some(id) = job.rsplit('/').next().and_then(|id| id.parse::<u32>().ok()) else { return Ok(()) };
-        self.call_unless_gone("CancelJob", &(id,), NO_SUCH_JOB).await.map(drop)
+        self.call_unless_gone(method, &(id,), NO_SUCH_JOB).await
     }
 
     /// Waits until a lost systemd is back, or until `stop` is signalled.
@@ -545,36 +532,11 @@ impl ServiceManager {
     }
 
     async fn call(&self, method: &str, body: &(impl Serialize + DynamicType + Sync)) -> Result<Message, Fault> {
-        self.call_at(SYSTEMD_PATH, MANAGER_INTERFACE, method, body).await
-    }
-
-    async fn call_at(
-        &self,
-        path: &str,
-        interface: &str,
-        method: &str,
-        body: &(impl Serialize + DynamicType + Sync),
-    ) -> Result<Message, Fault> {
-        self.try_call(path, interface, method, body).await?.map_err(|error| Fault::new(error_text(&error)))
-    }
-
-    /// Calls a method. The inner result is systemd's answer or refusal.
-    async fn try_call(
-        &self,
-        path: &str,
-        interface: &str,
-        method: &str,
-        body: &(impl Serialize + DynamicType + Sync),
-    ) -> Result<zbus::Result<Message>, Fault> {
-        Ok(self.calls().await?.try_call(path, interface, method, body).await)
-    }
-
-    async fn calls(&self) -> Result<ManagerCalls, Fault> {
-        Ok(ManagerCalls { connection: self.connection().await?, permits: Arc::clone(&self.call_permits) })
+        self.calls().await?.call_manager(method, body).await
     }
 
     /// The connection. Waits until the signals on it are subscribed.
-    async fn connection(&self) -> Result<Connection, Fault> {
+    async fn calls(&self) -> Result<ManagerCalls, Fault> {
         if let Some(missing) = &self.missing {
             return Err(Fault::new(missing.clone()));
         }
@@ -592,7 +554,9 @@ impl ServiceManager {
         let mut state = self.bus_state.subscribe();
         let state = state.wait_for(|state| !matches!(state, BusState::Connecting)).await;
         match &*state.expect("the sender lives as long as this value") {
-            BusState::Subscribed(connection) => Ok(connection.clone()),
+            BusState::Subscribed(connection) => {
+                Ok(ManagerCalls { connection: connection.clone(), permits: Arc::clone(&self.call_permits) })
+            }
             BusState::Disconnected(fault) => Err(fault.clone()),
             BusState::Connecting => unreachable!("the wait ends only in another state"),
         }
@@ -643,7 +607,7 @@ impl std::fmt::Display for JobType {
 
 impl JobType {
     /// The name of the D-Bus method.
-    pub(super) fn method(self) -> &'static str {
+    fn method(self) -> &'static str {
         match self {
             Self::Start => "StartUnit",
             Self::Stop => "StopUnit",
@@ -661,11 +625,7 @@ impl ServiceManager {
     /// # Errors
     /// systemd refuses the request, or cannot be reached.
     pub async fn run_job(&self, job_type: JobType, unit: &str, stop: &StopSignal) -> Result<JobResult, Fault> {
-        let call = self.registry().begin_call();
-        let job = self.create_job(job_type.method(), &(unit, "replace")).await?;
-        let receiver = call.job_result(&job);
-        drop(call);
-        self.wait_for_result(&job, receiver, stop).await
+        self.request_job(job_type.method(), &(unit, "replace"), stop).await
     }
 
     /// Waits for the end of a job that another program has requested.
@@ -674,9 +634,9 @@ impl ServiceManager {
     /// systemd cannot be reached.
     pub async fn wait_for_job(&self, job: u32, stop: &StopSignal) -> Result<(), Fault> {
         let path = format!("/org/freedesktop/systemd1/job/{job}");
-        let mut receiver = self.registry().job_result(&path);
+        let mut receiver = self.registry.job_result(&path);
         loop {
-            if !self.has_job(&path).await? {
+            if !self.call_for_job("GetJob", &path).await? {
                 return Ok(());
             }
             tokio::select! {
@@ -687,7 +647,7 @@ impl ServiceManager {
                         return Ok(());
                     }
                     self.wait_until_connected(stop).await?;
-                    receiver = self.registry().job_result(&path);
+                    receiver = self.registry.job_result(&path);
                 }
                 () = sleep(JOB_POLL_INTERVAL) => {}
             }
@@ -706,7 +666,7 @@ impl ServiceManager {
                 biased;
                 received = &mut receiver => Some(received),
                 () = stop.wait_for(Urgency::Cancel) => {
-                    self.cancel(job).await?;
+                    self.call_for_job("CancelJob", job).await?;
                     // Whether or not it ends in time, the caller does not wait any longer.
                     timeout(CANCEL_TIMEOUT, receiver).await.ok();
                     return Ok(JobResult::Cancelled);
@@ -720,11 +680,11 @@ impl ServiceManager {
                     // Signals may have been lost. Waiting starts before the job is looked up, so that no signal is
                     // missed in between.
                     self.wait_until_connected(stop).await?;
-                    receiver = self.registry().job_result(job);
+                    receiver = self.registry.job_result(job);
                 }
                 None => {}
             }
-            if !self.has_job(job).await? {
+            if !self.call_for_job("GetJob", job).await? {
                 return Ok(match timeout(LATE_SIGNAL_MAX, receiver).await {
                     Ok(Ok(result)) if result == "done" => JobResult::Done,
                     Ok(Ok(result)) => JobResult::Other(result),

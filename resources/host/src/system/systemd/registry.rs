@@ -40,17 +40,6 @@ struct Inner {
     waiting: BTreeMap<String, Vec<oneshot::Sender<String>>>,
 }
 
-impl Inner {
-    /// Visits the subscriptions to the unit at this path.
-    fn for_each_at(&mut self, path: &str, mut visit: impl FnMut(&mut Subscription)) {
-        for number in self.by_path.get(path).into_iter().flatten() {
-            if let Some(subscription) = self.subscriptions.get_mut(number) {
-                visit(subscription);
-            }
-        }
-    }
-}
-
 #[derive(Debug)]
 struct Subscription {
     signal: Signal,
@@ -382,11 +371,16 @@ impl UnitSubscriptions {
 
     fn raise_matching(&self, path: &str, mut is_affected: impl FnMut(&mut Subscription) -> bool) {
         let mut signals = Vec::new();
-        self.lock().for_each_at(path, |subscription| {
-            if is_affected(subscription) {
+        let mut inner = self.lock();
+        let Inner { by_path, subscriptions, .. } = &mut *inner;
+        for number in by_path.get(path).into_iter().flatten() {
+            if let Some(subscription) = subscriptions.get_mut(number)
+                && is_affected(subscription)
+            {
                 signals.push(subscription.signal.clone());
             }
-        });
+        }
+        drop(inner);
         Signal::raise_all(&signals);
     }
 

@@ -122,7 +122,7 @@ async fn run_batch(batch: Vec<ReloadRequest>) {
             results[number] = result;
         }
     }
-    let reloaded = if results.contains(&Ok(true)) { calls.reload().await } else { Ok(()) };
+    let reloaded = if results.contains(&Ok(true)) { calls.call_manager("Reload", &()).await.map(drop) } else { Ok(()) };
     for (request, result) in batch.into_iter().zip(results) {
         let result = if result == Ok(true) { reloaded.clone().map(|()| true) } else { result };
         // The caller may be gone.

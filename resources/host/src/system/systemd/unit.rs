@@ -98,25 +98,6 @@ pub struct SystemdUnit {
     pub file_state: String,
 }
 
-/// What a unit does at present. It is cheaper to read than a [`SystemdUnit`], for which systemd searches its links.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnitActivity {
-    /// As in [`SystemdUnit::active`].
-    pub active: ActiveState,
-    /// As in [`SystemdUnit::sub_state`].
-    pub sub_state: String,
-    /// As in [`SystemdUnit::invocation_id`].
-    pub invocation_id: String,
-    /// As in [`SystemdUnit::job`].
-    pub job: Option<u32>,
-}
-
-impl From<SystemdUnit> for UnitActivity {
-    fn from(SystemdUnit { active, sub_state, invocation_id, job, .. }: SystemdUnit) -> Self {
-        Self { active, sub_state, invocation_id, job }
-    }
-}
-
 impl SystemdUnit {
     /// Builds a unit from the properties of `org.freedesktop.systemd1.Unit`.
     ///

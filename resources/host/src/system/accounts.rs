@@ -230,9 +230,7 @@ impl Accounts {
         if let Some(gid) = self.cached_gid(name_or_number)? {
             return Ok(gid);
         }
-        let line = self.getent_line(GetentTable::Groups, name_or_number)?;
-        let line = line.ok_or_else(|| Fault::missing(format!("group {name_or_number} does not exist")))?;
-        Ok(database::parse_group(&line).ok_or_else(|| unparsable_answer(GetentTable::Groups, &line))?.gid)
+        gid_in_answer(name_or_number, self.getent_line(GetentTable::Groups, name_or_number)?)
     }
 
     /// A user's number, if the files or a cached answer have it. `None` means that [`Accounts::uid`] would start a
@@ -244,17 +242,11 @@ impl Accounts {
         if let Some(number) = parse_id(name_or_number)? {
             return Ok(Some(number));
         }
-        let uid = self.users.read()?.by_name.get(name_or_number).map(|user| user.uid);
-        if uid.is_some() {
-            return Ok(uid);
+        if let Some(user) = self.users.read()?.by_name.get(name_or_number) {
+            return Ok(Some(user.uid));
         }
-        match self.cached_answer(GetentTable::Users, name_or_number) {
-            None => Ok(None),
-            Some(None) => Err(Fault::missing(format!("user {name_or_number} does not exist"))),
-            Some(Some(line)) => {
-                Ok(Some(database::parse_user(&line).ok_or_else(|| unparsable_answer(GetentTable::Users, &line))?.uid))
-            }
-        }
+        let Some(answer) = self.cached_answer(GetentTable::Users, name_or_number) else { return Ok(None) };
+        Ok(Some(user_in_answer(name_or_number, answer)?.uid))
     }
 
     /// A group's number, if the files or a cached answer have it. `None` means that [`Accounts::gid`] would start a
@@ -266,15 +258,11 @@ impl Accounts {
         if let Some(number) = parse_id(name_or_number)? {
             return Ok(Some(number));
         }
-        let gid = self.groups.read()?.by_name.get(name_or_number).map(|group| group.gid);
-        match (gid, self.cached_answer(GetentTable::Groups, name_or_number)) {
-            (Some(gid), _) => Ok(Some(gid)),
-            (None, None) => Ok(None),
-            (None, Some(None)) => Err(Fault::missing(format!("group {name_or_number} does not exist"))),
-            (None, Some(Some(line))) => {
-                Ok(Some(database::parse_group(&line).ok_or_else(|| unparsable_answer(GetentTable::Groups, &line))?.gid))
-            }
+        if let Some(group) = self.groups.read()?.by_name.get(name_or_number) {
+            return Ok(Some(group.gid));
         }
+        let Some(answer) = self.cached_answer(GetentTable::Groups, name_or_number) else { return Ok(None) };
+        gid_in_answer(name_or_number, answer).map(Some)
     }
 
     /// A user with all its groups. May block on a child process, so it must not run on the engine's worker threads.
@@ -290,11 +278,7 @@ impl Accounts {
         let is_local = known_user.is_some();
         let mut user = match known_user {
             Some(user) => user,
-            None => {
-                let line = self.getent_line(GetentTable::Users, name_or_number)?;
-                let line = line.ok_or_else(|| Fault::missing(format!("user {name_or_number} does not exist")))?;
-                database::parse_user(&line).ok_or_else(|| unparsable_answer(GetentTable::Users, &line))?
-            }
+            None => user_in_answer(name_or_number, self.getent_line(GetentTable::Users, name_or_number)?)?,
         };
         let mut others = self.memberships(&user, is_local)?;
         user.groups.push(user.gid);
@@ -471,6 +455,16 @@ impl Accounts {
 fn is_dynamic(line: &str) -> bool {
     let id = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok());
     id.is_some_and(|id| Path::new(&format!("/run/systemd/dynamic-uid/{id}")).exists())
+}
+
+fn user_in_answer(name: &str, answer: Option<String>) -> Result<AccountUser, Fault> {
+    let line = answer.ok_or_else(|| Fault::missing(format!("user {name} does not exist")))?;
+    database::parse_user(&line).ok_or_else(|| unparsable_answer(GetentTable::Users, &line))
+}
+
+fn gid_in_answer(name: &str, answer: Option<String>) -> Result<u32, Fault> {
+    let line = answer.ok_or_else(|| Fault::missing(format!("group {name} does not exist")))?;
+    Ok(database::parse_group(&line).ok_or_else(|| unparsable_answer(GetentTable::Groups, &line))?.gid)
 }
 
 fn unparsable_answer(table: GetentTable, line: &str) -> Fault {

@@ -30,9 +30,6 @@ pub struct AccountUser {
     pub groups: Vec<u32>,
 }
 
-/// A parsed file that is shared until it changes.
-type ParsedFile<T> = Arc<T>;
-
 /// The largest account file that is read. It has about a million accounts.
 pub(super) const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -43,7 +40,7 @@ pub(super) type FileVersion = Option<(u64, u64, u64, i64, i64)>;
 #[derive(Debug)]
 pub(super) struct AccountFile<T> {
     path: PathBuf,
-    cache: Mutex<Option<(FileVersion, ParsedFile<T>)>>,
+    cache: Mutex<Option<(FileVersion, Arc<T>)>>,
 }
 
 /// Contents that are parsed line by line. Unusable lines are skipped, as in every libc.
@@ -68,14 +65,14 @@ impl<T: ParseLines> AccountFile<T> {
     }
 
     /// The current contents; empty if the file does not exist.
-    pub(super) fn read(&self) -> Result<ParsedFile<T>, Fault> {
+    pub(super) fn read(&self) -> Result<Arc<T>, Fault> {
         let mut cache = self.cache.lock();
         let fault = |error| Fault::path("read", &self.path, error);
         let version = self.version()?;
         if let Some((parsed_version, parsed)) = &*cache
             && *parsed_version == version
         {
-            return Ok(ParsedFile::clone(parsed));
+            return Ok(Arc::clone(parsed));
         }
         let mut text = Vec::new();
         if version.is_some() {
@@ -89,8 +86,8 @@ impl<T: ParseLines> AccountFile<T> {
         // As every libc does, this keeps a carriage return: it is a part of the shell or of the last member.
         String::from_utf8_lossy(&text).split('\n').for_each(|line| parsed.add_line(line.trim_start()));
         // Keyed by the version seen before reading: a write in between makes the next caller read again.
-        let parsed = ParsedFile::new(parsed);
-        *cache = Some((version, ParsedFile::clone(&parsed)));
+        let parsed = Arc::new(parsed);
+        *cache = Some((version, Arc::clone(&parsed)));
         Ok(parsed)
     }
 }

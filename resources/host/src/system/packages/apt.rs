@@ -101,14 +101,6 @@ impl AptBackend {
             .collect()
     }
 
-    pub(super) fn status_file(&self) -> std::path::PathBuf {
-        self.dpkg.status_file()
-    }
-
-    pub(super) fn files(&self, name: &str) -> Vec<Box<Path>> {
-        self.dpkg.files(name)
-    }
-
     pub(super) async fn current_states(&self, names: &[&str]) -> Result<BTreeMap<String, CurrentPackageState>, Fault> {
         if !tools::is_installed("apt-get") {
             return Err(Fault::new("this machine has no apt-get, so provider apt cannot be used"));

@@ -290,12 +290,12 @@ impl PackageBackend {
 
     /// The file that only changes of installed packages write. rpm has none: its queries write to the database too.
     pub(super) fn status_file(&self) -> Option<std::path::PathBuf> {
-        if let Self::Apt(apt) = self { Some(apt.status_file()) } else { None }
+        if let Self::Apt(apt) = self { Some(apt.dpkg.status_file()) } else { None }
     }
 
     pub(super) fn files(&self, name: &str) -> Vec<Box<Path>> {
         match self {
-            Self::Apt(apt) => apt.files(name),
+            Self::Apt(apt) => apt.dpkg.files(name),
             // The rpm database has no list that can be read without running rpm.
             Self::Dnf(_) => Vec::new(),
             Self::PackageKit(daemon) => daemon.files(name),

@@ -187,12 +187,7 @@ impl PackageWatchers {
 
     /// Compares all watched packages with their last known state, and notifies the resources of changed ones.
     async fn notify_changed(&self, watches: &FileWatches, previous_comparison: Instant) {
-        let names: Vec<_> = {
-            let watchers = self.watchers.lock();
-            watchers.by_number.values().map(|watcher| watcher.name.clone()).collect::<BTreeSet<_>>()
-        }
-        .into_iter()
-        .collect();
+        let names: BTreeSet<_> = self.watchers.lock().by_number.values().map(|watcher| watcher.name.clone()).collect();
         let states = self.backend.current_states(&names.iter().map(String::as_str).collect::<Vec<_>>()).await;
         let version_names = states.as_ref().map(|states| self.needing_versions(states)).unwrap_or_default();
         let available = match version_names.is_empty() {

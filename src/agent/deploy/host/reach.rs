@@ -4,7 +4,7 @@
 //! out. A witness connects only to registered addresses of members, and only when one has a version on trial.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 

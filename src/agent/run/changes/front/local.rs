@@ -348,7 +348,7 @@ impl ChangeFront for LocalFront {
                 .records
                 .change_log
                 .read(|log| log.changed.keys().chain(&log.failed).map(Id::to_string).collect());
-            self.findings(|findings| findings.attempted = Some(attempted).filter(|_| *starts == 0));
+            self.findings(|findings| findings.attempted = (*starts == 0).then_some(attempted));
         } else {
             // The rollback refreshes the services itself. A command that the change has notified must not run later.
             let (file, mut refreshes) = pending_refreshes(&self.applies, &site.path.join(&version.graph));

@@ -92,6 +92,8 @@ impl SignalListener {
                 }
                 Err(fault) => fault,
             };
+            // A runtime that shuts down closes the connection too. It does not resume this task, so nothing is reported.
+            tokio::task::yield_now().await;
             self.set_disconnected(fault);
             self.wait_for_socket(delay).await;
             delay = (delay * 2).min(RECONNECT_DELAY_MAX);

@@ -142,7 +142,8 @@ impl RunningSiteMesh {
         remove_marked_resources(&root.join("site/graph.yaml"));
         host.run_command(["apply", &self.stored_path("handed/site"), "--agent", "--yes"]).expect_code(0);
         assert!(!root.join("files/made").exists());
-        assert!(root.join("etc/site.before-1/graph.yaml").exists(), "a site without a record is kept");
+        host.run_command(["rollback", "--yes"]).expect_code(0);
+        assert!(root.join("files/made").exists(), "the stored site is kept");
     }
 
     /// An application wrote a file into the directory of an `archive` resource.

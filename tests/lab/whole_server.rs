@@ -145,14 +145,15 @@ fn the_story_of_a_server() {
 
     server.time_repair("stop the service", &["systemctl", "stop", "labd"], || server.runs());
     server.time_repair("disable it", &["systemctl", "disable", "labd"], || server.is_enabled());
-    server.time_repair("kill -9 its process", &["systemctl", "kill", "-s", "KILL", "labd"], || {
-        server.host.read("/run/labd/pid").is_some_and(|pid| server.host.path(&format!("/proc/{}", pid.trim())).exists())
-    });
     let before = server.reloads();
     server.time_repair("change the configuration", &["sh", "-c", "echo oops >/etc/labd/labd.conf"], || {
         server.is_configured()
     });
     wait_until("the daemon has reloaded it", || server.reloads() > before);
+    // After a crash, a refresh would restart it.
+    server.time_repair("kill -9 its process", &["systemctl", "kill", "-s", "KILL", "labd"], || {
+        server.host.read("/run/labd/pid").is_some_and(|pid| server.host.path(&format!("/proc/{}", pid.trim())).exists())
+    });
     server
         .time_repair("delete the unit file", &["rm", "/usr/lib/systemd/system/labd.service"], || server.unit.exists());
     // apt holds its lock until then, and the next command needs it.

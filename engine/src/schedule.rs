@@ -27,6 +27,7 @@ mod outcomes;
 mod package_progress;
 mod package_waits;
 mod pause;
+mod phases;
 mod repair_chain;
 mod replace;
 mod side_effects;

@@ -213,7 +213,7 @@ impl Schedule {
             Phase::AwaitingLocalSemaphores => Some(Reason::Semaphore),
             _ => None,
         };
-        let deferred = vertex.deferral_reason().filter(|_| !vertex.is_confirming()).or(waits);
+        let deferred = if vertex.is_confirming() { waits } else { vertex.deferral_reason().or(waits) };
         let is_contested = vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested());
         let is_noop = vertex.standstill(self.options.noop) == Some(Reason::Noop);
         match deferred {

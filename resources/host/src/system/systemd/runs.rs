@@ -322,7 +322,10 @@ impl UnitRuns {
     }
 
     pub(super) fn final_crash(&self) -> Option<RunFailure> {
-        let (end, _) = self.runs.back()?.end.clone().filter(|_| self.phase == Phase::Down && !self.has_job)?;
+        if self.phase != Phase::Down || self.has_job {
+            return None;
+        }
+        let (end, _) = self.runs.back()?.end.clone()?;
         matches!(end, RunEnd::Crash(_)).then_some(RunFailure::Down(end, None))
     }
 
